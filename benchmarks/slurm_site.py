@@ -25,11 +25,10 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.base import Target
 from warrener.worker.executor import Assignment
 from warrener.worker.startup import get_site
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.factory import TargetFactory
+from warrener_services.job_submission.factory import create_provider, open_executor
 
 _STEADY_S: Final = 120
 _SETTLES_S: Final = 25
@@ -45,12 +44,9 @@ _RPC_COUNT_PATTERN: Final = re.compile(
 class _SlurmWorker:
     """The job executor of a worker, connected to a private Slurm cluster."""
 
-    def __init__(self, place: TargetFactory, target: Target) -> None:
-        settings = place.settings
+    def __init__(self, settings: Settings, executor: JobExecutor) -> None:
         self._run, self._site = RunId("0000000000000001"), get_site(settings)
-        self._executor = JobExecutor(
-            target, settings.state, site=self._site, worker=place.worker, stager=place.create_stager(target)
-        )
+        self._executor = executor
         self.assignments: list[Assignment] = []
 
     async def run_job(self, *argv: str) -> str:
@@ -89,8 +85,11 @@ async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any
             target_python=sys.executable,
             target_url=f"ssh://{HOST}:{sshd.port}{directory / name}/there" if by_ssh else "",
         )
-        async with TargetFactory(settings) as place:
-            yield _SlurmWorker(place, (await place.create_target())[0])
+        async with (
+            create_provider(settings) as provider,
+            open_executor(provider, await provider.create_target()) as executor,
+        ):
+            yield _SlurmWorker(settings, executor)
 
     async with run_server(slurm), run_server(sshd):
         async with worker("alone", "") as alone:

@@ -43,9 +43,10 @@ from warrener.targets.base import (
     JobStatusUnknown,
 )
 from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.host import CommandResult
 from warrener.targets.local import LocalTarget
 from warrener_plugins.hpc.batch import member
-from warrener_plugins.hpc.batch.base import BatchCommand, CommandResult, JobArray
+from warrener_plugins.hpc.batch.base import BatchCommand, JobArray
 from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.store import BatchStore

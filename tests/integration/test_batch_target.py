@@ -31,7 +31,8 @@ from warrener.targets.base import (
     JobStatusUnknown,
     Target,
 )
-from warrener_plugins.hpc.batch.base import BatchCommand, CommandResult
+from warrener.targets.host import CommandResult
+from warrener_plugins.hpc.batch.base import BatchCommand
 from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 

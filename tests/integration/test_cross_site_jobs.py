@@ -28,8 +28,7 @@ from warrener.worker.executor import Assignment
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener_plugins.hpc.remote.site_client import CrossSiteJob, RemoteSiteClient
 from warrener_services.cli.doctor.targets import check_target_host
-from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.factory import TargetFactory
+from warrener_services.job_submission.factory import create_provider, open_executor
 
 MIB = 1024 * 1024
 
@@ -57,12 +56,10 @@ class TwoSites:
         return Settings(state=self._directory, other_sites_python=sys.executable, target_python=sys.executable, **text)
 
     async def west(self, **more: Any) -> JobExecutorHarness:
-        place = await self._stack.enter_async_context(TargetFactory(self.settings(**more)))
-        target, _ = await place.create_target()
+        provider = await self._stack.enter_async_context(create_provider(self.settings(**more)))
+        target = await provider.create_target()
         worker = JobExecutorHarness(self._directory, target=target)
-        worker.executor = JobExecutor(
-            target, worker.secrets, site=worker.site, worker=place.worker, stager=place.create_stager(target)
-        )
+        worker.executor = await self._stack.enter_async_context(open_executor(provider, target))
         return worker
 
     def left(self, west: JobExecutorHarness) -> list[Path]:

@@ -19,11 +19,10 @@ from warrener.core.clock import SystemClock
 from warrener.core.findings import Finding
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.host import HostDiagnostics, evaluate_host
 from warrener.worker.failover import FailoverCoordinator
-from warrener_plugins.hpc.remote.diagnostics import HostDiagnostics
 from warrener_plugins.hpc.slurm_checks import evaluate_slurm_config
 from warrener_services.cli.doctor import targets as checks
-from warrener_services.cli.doctor.targets import evaluate_host
 
 
 def text(findings: Iterable[Finding]) -> str:

@@ -21,15 +21,14 @@ from warrener.core.ids import RunId, WorkerName, new_run_id
 from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener.db.store import open_store
+from warrener.fs.retention import RetentionPolicy, select_removals
 from warrener.fs.safe_io import get_filesystem_time_s
 from warrener.fs.site import SiteLayout
-from warrener.maintenance.site_cleanup import RetentionPolicy, select_removals
 from warrener.messages.base import decode, encode
 from warrener.messages.control import RunCompletion, RunCompletionRequest, RunCompletionResponse
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, create_keys, read_keys, read_verifier
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
-from warrener_plugins.hpc.remote.cleanup import CLEANUP_SERVER_MODULE, RemoteSiteCleaner
-from warrener_services.job_submission.factory import TargetFactory
+from warrener_services.job_submission.factory import create_provider
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.retention import serve_run_end_requests
 
@@ -153,9 +152,9 @@ async def test_worker_cleans_its_remote_job_host(tmp_path: Path) -> None:
     telling = asyncio.create_task(
         serve_run_end_requests(broker, get_control_queue("s", "run-completions"), store, SystemClock(), config)
     )
-    async with TargetFactory(make_ssh_settings(tmp_path)) as place:
+    async with create_provider(make_ssh_settings(tmp_path)) as provider:
         worker = housekeeper(SiteLayout("s1", tmp_path / "site"), MemoryBroker(broker.node), keys)
-        gone = await worker.clean_remote(place.build_connector(program=CLEANUP_SERVER_MODULE))
+        gone = await worker.clean_remote(provider.open_cleaner)
     assert [one.candidate.name for one in gone] == [over]
     assert {path.name for path in there.runs_dir.iterdir()} == {going_on, unknown}
     telling.cancel()
@@ -175,11 +174,12 @@ async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path)
         iter([RunCompletion(run=run, finished_ago_s=1000), RunCompletion(run=run)]),
         RetentionPolicy(older_than_s=0),
     )
-    async with TargetFactory(make_ssh_settings(tmp_path)) as place:
-        cleaning = RemoteSiteCleaner(
-            await place.build_connector(program=CLEANUP_SERVER_MODULE)(), lambda _: {run: next(answers)},
-            lambda query: asyncio.run_coroutine_threadsafe(query, loop).result(),
-        )  # fmt: skip
+    async with (
+        create_provider(make_ssh_settings(tmp_path)) as provider,
+        provider.open_cleaner(
+            lambda _: {run: next(answers)}, lambda query: asyncio.run_coroutine_threadsafe(query, loop).result()
+        ) as cleaning,
+    ):
         (active,) = select_removals(await asyncio.to_thread(cleaning.scan, keeping), keeping, 0)
         assert (await asyncio.to_thread(cleaning.remove, [active])).removed == []
     assert there.get_run_dir(run).exists()

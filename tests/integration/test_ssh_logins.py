@@ -20,9 +20,10 @@ from warrener.core.errors import InvalidRequestError, TaskFailedError, Unavailab
 from warrener.fs.secrets import read_secret
 from warrener.ssh.connections import SshConnectionPool
 from warrener.ssh.known_hosts import OfferedHostKey, pin_host_key
-from warrener_plugins.hpc.probe import PROBE_MODULE
+from warrener_plugins.hpc.providers import SshProvider
+from warrener_plugins.hpc.remote import diagnostics
 from warrener_services.cli.host_keys import verify_and_pin_host_key
-from warrener_services.job_submission.factory import TargetFactory
+from warrener_services.job_submission.factory import create_provider
 
 STRANGE = asyncssh.generate_private_key("ssh-ed25519")
 
@@ -37,8 +38,8 @@ def fingerprint() -> str:
     return subprocess.run(reported, capture_output=True, text=True, check=True).stdout.split()[1]
 
 
-async def log_in(location: TargetFactory) -> None:
-    (await location.build_connector(program=PROBE_MODULE)()).close()
+async def log_in(provider: SshProvider) -> None:
+    (await provider.build_connector(module=diagnostics.__name__)()).close()
 
 
 @pytest.mark.parametrize("is_hashed", [False, True])
@@ -54,7 +55,7 @@ async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
     if is_hashed:
         subprocess.run(["ssh-keygen", "-H", "-f", known], capture_output=True, check=True)
     other, its = known.read_text().splitlines()
-    async with TargetFactory(settings) as location:
+    async with create_provider(settings) as provider:
         for given, description in (
             ("", "without a terminal"),
             (STRANGE.get_fingerprint(), "does not match --fingerprint"),
@@ -62,10 +63,10 @@ async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
             with pytest.raises(InvalidRequestError, match=description):
                 await asyncio.to_thread(verify_and_pin_host_key, settings, "", given)
             with pytest.raises(UnavailableError, match=f"`warrener admin targets trust 127.0.0.1:{sshd.port}`"):
-                await log_in(location)
+                await log_in(provider)
         for _ in range(2):
             await asyncio.to_thread(verify_and_pin_host_key, settings, "", fingerprint())
-        await log_in(location)
+        await log_in(provider)
     assert known.read_text().splitlines()[:-1] == [other, f"# {its}"]
 
 
@@ -74,14 +75,14 @@ async def test_host_key_is_pinned_under_real_name_of_alias(sshd: SshServer, ssh:
     (ssh / "config").write_text(f"Host hpc\n  HostName 127.0.0.1\n  Port {sshd.port}\n")
     settings = make_ssh_settings(ssh.parent, ssh=ssh, target_url=f"ssh://hpc{ssh.parent}/there")
     await asyncio.to_thread(verify_and_pin_host_key, settings, "hpc", fingerprint())
-    async with TargetFactory(settings) as location:
-        await log_in(location)
+    async with create_provider(settings) as provider:
+        await log_in(provider)
 
 
 async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart(ssh: Path) -> None:
     key = ssh.parent / "secrets/hpc/key"
     key.parent.mkdir(parents=True)
-    async with TargetFactory(make_ssh_settings(ssh.parent, ssh=ssh, ssh_key="secret://hpc/key")) as location:
+    async with create_provider(make_ssh_settings(ssh.parent, ssh=ssh, ssh_key="secret://hpc/key")) as provider:
         for data, mode, description in (
             (b"canary", 0o644, "chmod 600"), (b"canary", 0o600, "is not a private key"),
             (STRANGE.export_private_key(), 0o600, f"rejected the login; renew {key}"),
@@ -89,9 +90,9 @@ async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart
             key.write_bytes(data)
             key.chmod(mode)
             with pytest.raises(UnavailableError, match=description):
-                await log_in(location)
+                await log_in(provider)
         (ssh / "id_ed25519").rename(key)
-        await log_in(location)
+        await log_in(provider)
     with pytest.raises(TaskFailedError):
         read_secret("secret://hpc/key", key.parent.parent)  # A job must not be able to read the key.
 
@@ -112,9 +113,9 @@ async def test_logins_are_throttled_after_repeated_disconnects(sshd: SshServer, 
 
 
 async def test_account_worker_logs_in_only_as_its_account(ssh: Path) -> None:
-    async with TargetFactory(make_ssh_settings(ssh.parent, target="hpc", account="no-such-user")) as location:
+    async with create_provider(make_ssh_settings(ssh.parent, target="hpc", account="no-such-user")) as provider:
         with pytest.raises(UnavailableError, match="rejected the login as no-such-user"):
-            await log_in(location)
+            await log_in(provider)
 
 
 async def test_logins_are_throttled_after_repeated_connection_resets(ssh: Path) -> None:

@@ -19,10 +19,10 @@ from tests.support.waiting import wait_until
 from warrener.messages.reports import AttemptOutcome
 from warrener.targets import attempt_dir
 from warrener.targets.base import Job, JobLost, JobPostponed
+from warrener.targets.host import CommandResult
 from warrener.worker.attempt_runner import AttemptRunner
 from warrener.worker.executor import Assignment
 from warrener.worker.models import ActiveAttempt
-from warrener_plugins.hpc.batch.base import CommandResult
 from warrener_services.job_submission import executor
 
 SEVEN = 'echo 7 > "$WARRENER_OUTPUT"'

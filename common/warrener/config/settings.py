@@ -30,7 +30,10 @@ from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with
 from warrener.core.validation import format_error_detail
 from warrener.scheduling.retries import LeaseDuration, PositiveDuration
 
-_SSH_DIR_URL = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:(?P<port>[0-9]{1,5}))?/(?!~)\S+")
+_TARGET_URL = re.compile(
+    r"(?P<scheme>[a-z][a-z0-9+.-]*)://([A-Za-z0-9._-]+@)?(?P<host>[A-Za-z0-9._-]*)(:(?P<port>[0-9]{1,5}))?"
+    r"(?P<path>/(?!~)\S*)?"
+)
 
 
 class WorkerSettings(CommonSettings):
@@ -61,7 +64,8 @@ class WorkerSettings(CommonSettings):
     target_url: str = ""
     """The SSH host and directory in which this worker runs its jobs, such as `ssh://hpc.example.org/scratch/warrener`.
 
-    To specify a user and a port, write `ssh://ada@hpc.example.org:2222/…`. By default, jobs run on the worker's host.
+    To specify a user and a port, write `ssh://ada@hpc.example.org:2222/…`. Plug-ins add other URL schemes. By
+    default, jobs run on the worker's host.
     """
     target_python: str = "python3"
     """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET_URL`."""
@@ -73,8 +77,8 @@ class WorkerSettings(CommonSettings):
     """
     other_sites_python: str = "python3"
     """The name or path of Python 3.11 or newer on the hosts given by `WARRENER_OTHER_SITES`."""
-    batch_system: Literal["", "slurm"] = ""
-    """The batch system that runs this worker's jobs: `slurm`, or none by default.
+    batch_system: OptionalName = ""
+    """The batch system that runs this worker's jobs: `slurm` or the name of a plug-in. The default is none.
 
     With a batch system, `WARRENER_SLOTS` limits how many jobs may be queued or running there.
     """
@@ -149,13 +153,15 @@ class WorkerSettings(CommonSettings):
     @field_validator("other_sites")
     @classmethod
     def _validate_other_sites(cls, entries: tuple[str, ...]) -> tuple[str, ...]:
-        urls = {name: url for name, _, url in (entry.partition("=") for entry in entries)}
+        urls = {name: _match_target_url(url) for name, _, url in (entry.partition("=") for entry in entries)}
         if len(urls) < len(entries) or not all(
-            is_valid_name(name) and _is_ssh_dir_url(url) for name, url in urls.items()
+            is_valid_name(name) and url and url["host"] and (url["path"] or "/") != "/" for name, url in urls.items()
         ):
             raise ValueError(
                 "write SITE=ssh://USER@HOST/DIRECTORY once for each site, where DIRECTORY is its WARRENER_SITE_ROOT"
             )
+        if len({url["scheme"] for url in urls.values() if url}) > 1:
+            raise ValueError("use the same URL scheme for all sites")
         return entries
 
     @field_validator("dedicated")
@@ -195,10 +201,8 @@ class WorkerSettings(CommonSettings):
     @field_validator("target_url")
     @classmethod
     def _validate_target_url(cls, text: str) -> str:
-        if text and not _is_ssh_dir_url(text):
-            raise ValueError(
-                "write ssh://HOST/DIRECTORY or ssh://USER@HOST:PORT/DIRECTORY, with an absolute directory path"
-            )
+        if text and not _match_target_url(text):
+            raise ValueError("write a URL such as ssh://USER@HOST:PORT/DIRECTORY, with an absolute directory path")
         return text
 
     @field_validator("batch_options")
@@ -212,9 +216,10 @@ class WorkerSettings(CommonSettings):
         return text
 
 
-def _is_ssh_dir_url(url: str) -> bool:
-    found = _SSH_DIR_URL.fullmatch(url)
-    return found is not None and 0 < int(found["port"] or 22) < 2**16
+def _match_target_url(url: str) -> re.Match[str] | None:
+    """Check the form that the URLs of all types of target share. It has no password, and no path relative to `~`."""
+    found = _TARGET_URL.fullmatch(url)
+    return found if found and 0 < int(found["port"] or 1) < 2**16 else None
 
 
 def _parse_stage_roots(value: object) -> object:

@@ -14,12 +14,13 @@ import hashlib
 import os
 import stat
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.sizes import format_binary_size
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_directory_fd, open_regular_file
 
 MAX_JOB_FILES = 10_000
@@ -457,3 +458,23 @@ def _copy_range(source: int, target: int, offset: int, end: int) -> None:
 def _build_file_error(problem: str, advice: str) -> TaskFailedError:
     # The text is not truncated here, because a name may contain a secret, and a partial secret would not be redacted.
     return TaskFailedError(FailureCause.ERROR, f"{problem}; {advice}")
+
+
+WaitReporter = Callable[[str], None]
+"""Receives a user-facing message about the files that a job is waiting for."""
+
+
+class TransferProgress:
+    """Reports the combined progress of several file transfers."""
+
+    def __init__(self, label: str, files: Iterable[JobFile], report: WaitReporter) -> None:
+        self._label, self._report = label, report
+        self._bytes_by_file = dict.fromkeys(files, 0)
+        self._transferred_bytes = 0
+        self._total_text = format_binary_size(sum(file.size_bytes for file in self._bytes_by_file))
+
+    def update(self, file: JobFile, size_bytes: int) -> None:
+        """Record how many bytes of a file have been transferred."""
+        self._transferred_bytes += size_bytes - self._bytes_by_file[file]
+        self._bytes_by_file[file] = size_bytes
+        self._report(f"{self._label}: {format_binary_size(self._transferred_bytes)} of {self._total_text}")

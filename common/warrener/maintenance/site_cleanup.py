@@ -8,17 +8,25 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Final, Literal, Protocol
+from typing import Final
 
 from warrener.core.ids import RunId, is_project_name
 from warrener.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
 from warrener.fs.cache import is_in_use
 from warrener.fs.removal import DiskUsage, FileCallback, empty_trash, measure_disk_usage, move_to_trash
+from warrener.fs.retention import (
+    CleanupCandidate,
+    CleanupResult,
+    Removal,
+    RetentionPolicy,
+    RunStatusLike,
+    RunStatusLookup,
+)
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_for_append
 from warrener.fs.site import SiteLayout
 from warrener.targets.attempt_dir import is_running
@@ -107,87 +115,6 @@ def _iter_matching_names(directory: Path, pattern: re.Pattern[str]) -> Iterator[
                 yield match[1], entry.name
 
 
-RETRIABLE_RETENTION_S: Final = 30 * 86_400.0
-"""How long a failed run's directories are exempt from removal for size or free space, because it may be retried."""
-
-DEFAULT_RETENTION_S: Final = 30 * 86_400.0
-"""The minimum time for which every directory is kept, unless a setting or an option overrides it."""
-_MAX_FREE_TARGET_BYTES: Final = 10 * 10**9
-
-
-@dataclass(frozen=True, slots=True)
-class CleanupCandidate:
-    """An item that a cleanup may remove: a run's directories, an environment, or a cached input file."""
-
-    kind: Literal["run", "environment", "input"]
-    name: str
-    size_bytes: int
-    idle_s: float | None
-    """The seconds since the item was last needed, or `None` if it is still needed."""
-    retriable: bool = False
-    """Whether the item belongs to a run that can be retried."""
-
-
-@dataclass(frozen=True, slots=True)
-class RetentionPolicy:
-    """The rules that select items for removal. Each of the first three is independent, and `None` disables it."""
-
-    older_than_s: float | None = None
-    """Remove items that have been idle for at least this long."""
-    max_bytes: int | None = None
-    """Remove items until the remaining ones use no more than this many bytes."""
-    free_bytes: int | None = None
-    """Remove items until this many bytes are free on the disk."""
-    min_age_s: float = 0.0
-    """Never remove an item for size or free space if it was needed within this time."""
-
-
-def get_default_retention(retention_s: float | None, disk_bytes: int) -> RetentionPolicy:
-    """Return a site's default policy.
-
-    If `retention_s` is set, items are removed at that age. Otherwise old items are removed only when the disk is nearly
-    full.
-    """
-    if retention_s is not None:
-        return RetentionPolicy(older_than_s=retention_s)
-    return RetentionPolicy(free_bytes=min(disk_bytes // 10, _MAX_FREE_TARGET_BYTES), min_age_s=DEFAULT_RETENTION_S)
-
-
-@dataclass(frozen=True, slots=True)
-class Removal:
-    """An item that was selected for removal, and the reason."""
-
-    candidate: CleanupCandidate
-    reason: Literal["age", "size", "free space"]
-
-
-def select_removals(
-    found: Iterable[CleanupCandidate], retention: RetentionPolicy, free_bytes: int
-) -> Sequence[Removal]:
-    """Return the items to remove, longest idle first. `free_bytes` is the current free space on the site's disk."""
-    candidates = list(found)
-    used_bytes = sum(candidate.size_bytes for candidate in candidates)
-    removals: list[Removal] = []
-    for unneeded_s, candidate in sorted(
-        ((candidate.idle_s, candidate) for candidate in candidates if candidate.idle_s is not None),
-        key=lambda pair: -pair[0],
-    ):
-        protected_s = max(retention.min_age_s, RETRIABLE_RETENTION_S if candidate.retriable else 0.0)
-        if retention.older_than_s is not None and unneeded_s >= retention.older_than_s:
-            removals.append(Removal(candidate, "age"))
-        elif unneeded_s < protected_s:
-            continue
-        elif retention.max_bytes is not None and used_bytes > retention.max_bytes:
-            removals.append(Removal(candidate, "size"))
-        elif retention.free_bytes is not None and free_bytes < retention.free_bytes:
-            removals.append(Removal(candidate, "free space"))
-        else:
-            continue
-        used_bytes -= candidate.size_bytes
-        free_bytes += candidate.size_bytes
-    return removals
-
-
 _STATUS_BATCH_SIZE = 500
 REMOVAL_BATCH_SIZE = 50
 _UNKNOWN_RUN_RETENTION_S = 7 * 86_400.0
@@ -196,33 +123,12 @@ _REMOVAL_MARKER_RETENTION_S = 90 * 86_400.0
 """How long a site keeps the marker that records the removal of a run's files."""
 
 
-class RunStatusLike(Protocol):
-    """The fields of `warrener.messages.control.RunCompletion`, for SSH hosts, which cannot import that module."""
-
-    @property
-    def finished_ago_s(self) -> float | None: ...
-    @property
-    def retriable(self) -> bool: ...
-
-
-RunStatusLookup = Callable[[Collection[RunId]], Mapping[RunId, RunStatusLike]]
-"""Looks up the completion status of runs. It omits unknown runs, and raises if the lookup fails."""
-
-
 class CleanupStoppedError(Exception):
     """Raised by the `on_file` callback to abort a cleanup. The next cleanup finishes the work."""
 
 
-@dataclass(slots=True)
-class CleanupResult:
-    """The items that a cleanup removed, and the errors that occurred."""
-
-    removed: list[Removal] = field(default_factory=list)
-    errors: list[str] = field(default_factory=list)
-
-
 class SiteCleaner:
-    """Cleans up one site. The methods block on disk I/O, and call `on_file` before each file."""
+    """The `Cleaner` for a site on this host. The methods block on disk I/O, and call `on_file` before each file."""
 
     def __init__(
         self, site: SiteLayout, get_statuses: RunStatusLookup, *, on_file: FileCallback = lambda: None
@@ -235,10 +141,6 @@ class SiteCleaner:
         self._scanned_at_s = 0.0
         """The start time of the last scan, according to the file system's clock."""
         self.has_only_unknown_runs = False
-        """Whether the site has runs, but the database knows none of them.
-
-        The site may then belong to another installation, so nothing is removed.
-        """
 
     def get_free_bytes(self) -> int:
         """Return the free bytes on the site's disk. Raise `OSError` if the site's directory is missing."""

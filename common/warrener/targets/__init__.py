@@ -1,1 +1,1 @@
-"""Targets run jobs on the local host, on a batch system or on an SSH host. `base.py` defines the interface."""
+"""Targets run jobs. `base.py` and `provider.py` define the plug-in interface, and `local.py` runs jobs on this host."""

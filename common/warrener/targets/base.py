@@ -20,8 +20,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
-from typing import Literal, NamedTuple, Protocol, runtime_checkable
+from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 
@@ -126,6 +127,15 @@ class Job:
     """The resources that the job may use. The target enforces the limits that it supports."""
     options: Mapping[str, str] = field(default_factory=dict)
     """Batch system options, such as the partition. Other targets reject a job that sets any."""
+    config: Mapping[str, Any] = field(default_factory=dict)
+    """The target's `config` from the targets file, as JSON. `TargetProvider.config_model` has validated it."""
+
+
+def reject_target_config(job: Job) -> None:
+    """Raise `TaskFailedError` if a job has a `config`. A target without settings must not silently ignore them."""
+    if job.config:
+        message = "the targets file has a `config` for the job's target, but the worker has a different type of target"
+        raise TaskFailedError(FailureCause.REJECTED, f"{message}; run `warrener admin targets check` on its host")
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,6 +48,7 @@ from warrener.targets.base import (
     JobPostponed,
     JobStatus,
     JobStatusUnknown,
+    reject_target_config,
 )
 from warrener.targets.cgroups import CgroupManager
 from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
@@ -167,6 +168,7 @@ class LocalTarget:
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
         _reject_cluster_options(job)
+        reject_target_config(job)
         try:
             return await self._start(ref, job, metadata)
         except TaskFailedError as error:

@@ -9,7 +9,7 @@ from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import structlog
 
@@ -23,6 +23,7 @@ from warrener.core.clock import SystemClock
 from warrener.core.errors import MembershipUnavailableError
 from warrener.core.ids import WorkerName, new_instance_id
 from warrener.core.kinds import TaskKind
+from warrener.fs.retention import CleanerFactory
 from warrener.fs.site import SiteLayout
 from warrener.membership.base import Membership
 from warrener.membership.factory import open_membership
@@ -45,9 +46,6 @@ from warrener.worker.persistence.instances import hold_instance_lock
 from warrener.worker.service import WorkerService
 from warrener.worker.slots import ResourcePool
 
-if TYPE_CHECKING:
-    from warrener_plugins.hpc.remote.channel import ChannelFactory
-
 FINAL_REPORT_RESERVE_S = 4.0
 """The part of the stop timeout that is reserved for sending reports, after the grace period for running work."""
 
@@ -55,13 +53,13 @@ log = structlog.get_logger("warrener.worker")
 
 
 class RemoteTargetOptions(NamedTuple):
-    """Extra components for a worker whose jobs run in a batch system or over SSH.
+    """Extra components for a worker whose jobs run outside its own host.
 
-    `connect_cleaner` opens a channel for cleaning up the job host's own site.
+    `open_cleaner` opens the cleaner for a target that has its own file system.
     """
 
     failover: FailoverCoordinator | None = None
-    connect_cleaner: ChannelFactory | None = None
+    open_cleaner: CleanerFactory | None = None
 
 
 _LOCAL_TARGET_OPTIONS = RemoteTargetOptions()
@@ -205,8 +203,8 @@ def _start_background_tasks(
             site_cleaner.run(),
             watch_site(identity.site, identity.kind, service.heartbeats.set_site_inventory),
         ]
-        if remote.connect_cleaner is not None:
-            coroutines.append(site_cleaner.run(remote.connect_cleaner))
+        if remote.open_cleaner is not None:
+            coroutines.append(site_cleaner.run(remote.open_cleaner))
     return [asyncio.create_task(coroutine) for coroutine in coroutines]
 
 

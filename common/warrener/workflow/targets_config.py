@@ -8,6 +8,9 @@ Users only refer to targets and applications by name.
         max: {cpus: 128, memory: 500GiB, time: 2d}
         options: {partition: [batch, gpu]}                # jobs may choose only these values
         init: [source /etc/profile.d/modules.sh]
+      cloud:
+        type: kubernetes                                  # a plug-in, which defines the fields of `config`
+        config: {namespace: jobs}
     applications:
       gromacs:
         hpc: {modules: [gromacs/2024], argv: [gmx]}
@@ -58,6 +61,7 @@ from warrener.core.validation import (
     sort_problems,
 )
 from warrener.db.base import Transaction
+from warrener.plugins import PluginError
 from warrener.scheduling.retries import format_duration
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import MAX_PLAN_BYTES, RunPlan, TaskPlan
@@ -84,7 +88,7 @@ _MISPLACED_FIELD_HINTS = {
     **dict.fromkeys(
         ("reach", "ssh", "queue", "root", "python", "at_once", "asks_per_minute", "host_keys"), _WORKER_SETTING_HINT
     ),
-    **dict.fromkeys(("containers", "image", "conda", "kubernetes", "orphan_after", "modules"), _UNSUPPORTED_HINT),
+    **dict.fromkeys(("containers", "image", "conda", "orphan_after", "modules"), _UNSUPPORTED_HINT),
 }
 """Fields that are not valid in this file, each with advice on what to do instead."""
 _APPLICATION_NAME_RULE = NameRule(
@@ -135,6 +139,10 @@ SingleLine = Annotated[str, AfterValidator(_validate_line)]
 class TargetSpec(SpecModel):
     """The description of a target in the targets file."""
 
+    type: str | None = None
+    """The name of the target's plug-in. It is needed only for `config`, because the workers' settings select it."""
+    config: dict[str, Any] = Field(default={})
+    """The settings that the plug-in defines."""
     defaults: ResourcesSpec = ResourcesSpec()
     """The resources of a job that does not request any."""
     max: ResourcesSpec = ResourcesSpec()
@@ -268,12 +276,29 @@ def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format
     found = validate_model(TargetsConfig, _reject_misplaced_fields(value, problems), (), problems)
     _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "applications"), problems)
     for name, target in found.targets.items() if found is not None else ():
+        _validate_type_config(target, ("targets", name), problems)
         if target.accounts and (name == LOCAL_TARGET or len(name) > _MAX_ACCOUNT_TARGET_LENGTH):
             message = f"a target with accounts needs its own name, of at most {_MAX_ACCOUNT_TARGET_LENGTH} characters"
             problems.append(Problem(("targets", name), message))
     if problems or found is None:
         raise InvalidWorkflowError(format_problems(sort_problems(problems, value), locate))
     return found
+
+
+def _validate_type_config(target: TargetSpec, path: JsonPath, problems: list[Problem]) -> None:
+    """Validate a target's `config` with the model of its plug-in."""
+    if target.type is None:
+        if target.config:
+            problems.append(Problem((*path, "config"), "requires `type`, the name of the plug-in that it is for"))
+        return
+    from warrener.targets.provider import TARGET_PROVIDERS
+
+    try:
+        model = TARGET_PROVIDERS.load(target.type).config_model
+    except PluginError as error:
+        problems.append(Problem((*path, "type"), str(error)))
+    else:
+        validate_model(model, target.config, (*path, "config"), problems)
 
 
 def _validate_names(targets: Mapping[str, Json], applications: Mapping[str, Json], problems: list[Problem]) -> None:
@@ -497,10 +522,16 @@ def _resolve_target_settings(
         problems.append(Problem((*path, "application"), message))
     installation = installations.get(name)
     settings = TargetJobSettings(
-        name, installation.argv if installation else (), target.init, installation.modules if installation else (),
-        target.default_resources, target.max_resources if targets_config else {}, target.max_time_s,
+        name,
+        installation.argv if installation else (),
+        target.init,
+        installation.modules if installation else (),
+        target.default_resources,
+        target.max_resources if targets_config else {},
+        target.max_time_s,
         _get_max_timeout_s(task.policy, target, get_extra_time_s(raw_spec)),
-    )  # fmt: skip
+        config=target.config,
+    )
     problems.extend(_validate_options(raw_spec.get("options") or {}, name, target, path))
     problems.extend(validate_resource_limits(_get_constant_resources(raw_spec.get("resources")), settings, path))
     problems.extend(_validate_growth_limits(task, name, target))

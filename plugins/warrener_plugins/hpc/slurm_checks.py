@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import re
-import shlex
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from warrener.core.findings import Finding, fault, ok, warning
 from warrener.targets.base import Job, JobStatusUnknown
+from warrener.targets.provider import format_command_error
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS
-from warrener_plugins.hpc.probe import TargetProbe, format_command_error
+from warrener_plugins.hpc.probe import TargetProbe
 
 _SUBJECT: Final = "batch system"
 _CONFIG_LINE: Final = re.compile(r"^(\w{1,64}) {1,64}= (\S{1,500})", re.MULTILINE)
 _REPORTED_SETTINGS: Final = ("MaxArraySize", "MaxJobCount", "MinJobAge", "MessageTimeout", "JobRequeue")
 
 
-async def check_slurm(probe: TargetProbe, uid: int) -> AsyncIterator[Finding]:
+async def check_slurm(probe: TargetProbe, uid: int, slots: int) -> AsyncIterator[Finding]:
     """Query Slurm for this user's jobs, its configuration and its job accounting, and yield the findings."""
     query = SlurmBatchSystem(uid=uid).build_status_command()
     rows = query.parse(await probe.run(query.argv))
@@ -34,9 +34,7 @@ async def check_slurm(probe: TargetProbe, uid: int) -> AsyncIterator[Finding]:
         _SUBJECT, f"{slurm} responds; {sum(row.phase != 'ended' for row in rows)} Warrener jobs are queued or running"
     )
     history = await probe.run(SlurmBatchSystem().build_history_command(["warrener-check"]).argv)
-    for finding in evaluate_slurm_config(
-        config, probe.place.settings.slots, "" if history.code == 0 else format_command_error(history)
-    ):
+    for finding in evaluate_slurm_config(config, slots, "" if history.code == 0 else format_command_error(history)):
         yield finding
 
 
@@ -74,10 +72,9 @@ def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: st
 
 
 async def check_slurm_options(
-    probe: TargetProbe, default_job: Job, offered: Mapping[str, tuple[str, ...]]
+    probe: TargetProbe, default_job: Job, offered: Mapping[str, Sequence[str]], batch_options: Sequence[str]
 ) -> AsyncIterator[Finding]:
     """Check whether Slurm would accept a job with the defaults, and one with each option. No job is submitted."""
-    batch_options = shlex.split(probe.place.settings.batch_options)
 
     async def get_rejection(job: Job) -> str:
         result = await probe.run(

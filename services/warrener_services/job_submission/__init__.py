@@ -1,1 +1,1 @@
-"""The `job_submission` service: a worker that runs jobs on its own host, on an SSH host or in a batch system."""
+"""The `job_submission` service: a worker that runs jobs on a target, such as its own host or a Slurm cluster."""

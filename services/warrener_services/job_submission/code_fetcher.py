@@ -31,12 +31,11 @@ from warrener.core.errors import (
 )
 from warrener.fs.cache import evict_files
 from warrener.fs.code_package import MAX_PACKAGE_BYTES, PACKAGE_MARKER_FILE, list_package_files
-from warrener.fs.job_files import open_parent
+from warrener.fs.job_files import WaitReporter, open_parent
 from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, sync_filesystem, write_atomically
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.messages.dispatches import CodePackageAddress
 from warrener.scheduling.alerts import redact_secrets
-from warrener_services.job_submission.progress import WaitReporter
 
 if TYPE_CHECKING:
     import httpx

@@ -37,13 +37,14 @@ from warrener.targets.base import (
     Target,
     TargetUnreachable,
 )
+from warrener.targets.host import get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import Assignment
 from warrener.workflow.spec.data import CACHED_ENV_VAR
 from warrener.workflow.spec.kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheAttemptRunner
 from warrener_services.job_submission.file_stager import JobFileStager
-from warrener_services.job_submission.launch import build_job, extract_setup_error, get_base_env
+from warrener_services.job_submission.launch import build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import get_job_output, select_deciding_step
 from warrener_services.job_submission.poller import JobStatusPoller
@@ -413,7 +414,7 @@ def _reject_local_environment(spec: JobSpec) -> None:
     """Reject a remote job that needs an environment, because environments exist only on this host."""
     if spec.environment is not None:
         message = (
-            "environments cannot be built on SSH targets; use an `application` that the target defines, "
+            "environments cannot be built on remote targets; use an `application` that the target defines, "
             "or a command that is installed on it"
         )
         raise TaskFailedError(FailureCause.REJECTED, message)

@@ -4,7 +4,7 @@ A job that declares files runs in a private directory with copies of its inputs,
 outputs are moved into the run directory together, as described in `warrener.fs.work_directory`.
 
 A remote target receives only the files that it does not have yet, and only new outputs are downloaded from it. Every
-file is verified by its SHA-256 digest. If the run directory is at another site, `CrossSiteFileStager` handles the
+file is verified by its SHA-256 digest. If the run directory is at another site, a `CrossSiteStager` handles the
 transfers to and from that site.
 """
 
@@ -24,6 +24,8 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import (
     JobFile,
     StatSignature,
+    TransferProgress,
+    WaitReporter,
     collect_files,
     collect_inputs,
     copy_files,
@@ -39,14 +41,13 @@ from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
 from warrener.targets.base import DiskFullError, RemoteFileStore, Target
+from warrener.targets.provider import CrossSiteStager
 from warrener.transfers.base import SourceFile
 from warrener.transfers.local import confine_to_run_dir
 from warrener.transfers.paths import open_source
 from warrener.transfers.receiver import receive_file
 from warrener.workflow.spec.kinds import JobSpec
-from warrener_plugins.hpc.remote.cross_site import CrossSiteFileStager
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
-from warrener_services.job_submission.progress import TransferProgress, WaitReporter
 
 _MAX_UPLOAD_ROUNDS = 4
 """The maximum number of upload rounds, in case files vanish from the remote cache before the job has its copies."""
@@ -62,12 +63,12 @@ class JobFileStager:
         target: Target,
         site: SiteLayout,
         remote_site: SiteLayout | None = None,
-        cross_site: CrossSiteFileStager | None = None,
+        cross_site: CrossSiteStager | None = None,
         gateway: str = "",
     ) -> None:
         self._site, self.remote_site = site, remote_site
         self._code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
-        self._cross_site = cross_site or CrossSiteFileStager(site, "", {}, 0)
+        self._cross_site = cross_site
         self._remote_store = target if isinstance(target, RemoteFileStore) else None
         self._digests: dict[StatSignature, str] = {}
         self._removal_pool = ThreadPoolExecutor(1, "removing")
@@ -87,7 +88,7 @@ class JobFileStager:
             return
         if self.remote_site is not None:
             message = (
-                "code is only sent to an SSH target together with a job's files; "
+                "code is only sent to a remote target together with a job's files; "
                 "declare the job's `inputs` or `outputs`"
             )
             raise TaskFailedError(FailureCause.REJECTED, message)
@@ -119,7 +120,7 @@ class JobFileStager:
                 else set()
             )
             if dispatch.run_site is not None:
-                await self._cross_site.stage_inputs(
+                await self._get_cross_site_stager(dispatch).stage_inputs(
                     dispatch, [name for name in names if name not in code_files], destination, report_wait
                 )
                 if self._remote_store is None:
@@ -173,7 +174,7 @@ class JobFileStager:
     ) -> None:
         """Commit a cross-site job's outputs at the run's site. This may take a long time, and can be cancelled."""
         with _translate_os_errors("cannot transfer the job's outputs to the run's site"):
-            await self._cross_site.deliver_outputs(
+            await self._get_cross_site_stager(dispatch).deliver_outputs(
                 dispatch, names, AttemptWorkDirectory(self._site.work_dir, dispatch.ref).files_dir, report_wait
             )
 
@@ -183,7 +184,7 @@ class JobFileStager:
             await asyncio.to_thread(
                 AttemptWorkDirectory(self._site.work_dir, dispatch.ref).roll_back_outputs, self._get_run_dir(dispatch)
             )
-        else:
+        elif self._cross_site is not None:
             await self._cross_site.roll_back(dispatch.ref)
 
     async def clean_up(self, ref: AttemptRef) -> None:
@@ -192,11 +193,26 @@ class JobFileStager:
             await asyncio.get_running_loop().run_in_executor(
                 self._removal_pool, AttemptWorkDirectory(self._site.work_dir, ref).remove
             )
-        await self._cross_site.clean_up(ref)
+        if self._cross_site is not None:
+            await self._cross_site.clean_up(ref)
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
         """Release the files of cross-site jobs from earlier worker processes, except for the `active` attempts."""
-        await self._cross_site.recover(active)
+        if self._cross_site is not None:
+            await self._cross_site.recover(active)
+
+    def _get_cross_site_stager(self, dispatch: Dispatch) -> CrossSiteStager:
+        """Return the stager for a cross-site job. Raises `TaskFailedError` if it has no access to the run's site."""
+        assert dispatch.run_site is not None
+        name = dispatch.run_site.name
+        if self._cross_site is None or name not in self._cross_site.site_names:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the run directory is at site {name}, which this worker cannot access; if that is the right "
+                f"site, set WARRENER_OTHER_SITES={name}=ssh://HOST/DIRECTORY on the worker, "
+                "where DIRECTORY is that site's WARRENER_SITE_ROOT",
+            )
+        return self._cross_site
 
     async def _upload_when_space(
         self, remote_store: RemoteFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter

@@ -7,7 +7,6 @@ script.
 
 from __future__ import annotations
 
-import os
 import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -28,7 +27,7 @@ _SETUP_ERROR_PREFIX = "warrener: "
 def wrap_with_setup(setup: SetupSpec | None, argv: Sequence[str]) -> Sequence[str]:
     """Return a command that runs the setup and then executes `argv`."""
     argv = add_shell_fallback(argv)
-    if setup is None:
+    if setup is None or not (setup.init or setup.modules):
         return argv
     # Each line is checked separately: `-e` would also apply inside sourced profiles, which are not written for it.
     init = [line for number, text in enumerate(setup.init, 1) for line in (text, _build_init_check(number))]
@@ -59,14 +58,6 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
 
 CHECKPOINTS_DIR = ".checkpoints"
 """The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
-INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "TMPDIR")
-"""The only worker variables that a job inherits. Other variables may contain passwords."""
-
-
-def get_base_env() -> dict[str, str]:
-    """Return the worker's environment variables that jobs inherit."""
-    found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
-    return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found
 
 
 def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
@@ -103,6 +94,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         checkpoint=_build_checkpoint_config(spec),
         resources=spec.resources.to_resources(),
         options=spec.options,
+        config=spec.setup.config if spec.setup else {},
     )
 
 

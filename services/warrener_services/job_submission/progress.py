@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import Executor
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from warrener.core.errors import UnavailableError
-from warrener.core.sizes import format_binary_size
-from warrener.fs.job_files import JobFile
 from warrener.scheduling.progress import (
     MAX_MESSAGE_LENGTH,
     ProgressPoint,
@@ -24,8 +22,6 @@ from warrener.worker.executor import Assignment
 from warrener_services.job_submission.redaction import SecretRedactor
 
 T = TypeVar("T")
-WaitReporter = Callable[[str], None]
-"""Receives a user-facing message about the files that a job is waiting for."""
 _POLL_INTERVAL_S: Final = 2.0
 
 
@@ -37,24 +33,6 @@ def report_wait(assignment: Assignment, reason: str, *, down: bool = False) -> N
     if len(reason) > MAX_MESSAGE_LENGTH:
         message = f"{message[: MAX_MESSAGE_LENGTH - 1].rsplit(' ', 1)[0]}…"
     assignment.progress = ProgressPoint(None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down)
-
-
-class TransferProgress:
-    """Reports the combined progress of several file transfers."""
-
-    def __init__(self, label: str, files: Iterable[JobFile], report: WaitReporter) -> None:
-        self._label, self._report = label, report
-        self._bytes_by_file = dict.fromkeys(files, 0)
-        self._transferred_bytes, self._total_text = (
-            0,
-            format_binary_size(sum(file.size_bytes for file in self._bytes_by_file)),
-        )
-
-    def update(self, file: JobFile, size_bytes: int) -> None:
-        """Record how many bytes of a file have been transferred."""
-        self._transferred_bytes += size_bytes - self._bytes_by_file[file]
-        self._bytes_by_file[file] = size_bytes
-        self._report(f"{self._label}: {format_binary_size(self._transferred_bytes)} of {self._total_text}")
 
 
 class JobProgressTracker:

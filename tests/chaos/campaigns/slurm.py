@@ -29,7 +29,8 @@ from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef, RunId
 from warrener.runtime.logs import configure_logs
 from warrener.targets.base import Job, JobActive, JobFinished, JobHandle, JobLost, JobStatusUnknown
-from warrener_plugins.hpc.batch.base import BatchCommand, CommandResult
+from warrener.targets.host import CommandResult
+from warrener_plugins.hpc.batch.base import BatchCommand
 from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.store import BatchStore

@@ -67,7 +67,6 @@ def test_explicit_argument_overrides_environment(monkeypatch: pytest.MonkeyPatch
         ("TARGET_URL", "hpc:/scratch"),
         ("TARGET_URL", "ssh://ada:password@hpc/scratch"),
         ("TARGET_URL", "ssh://hpc:99999/scratch"),
-        ("TARGET_URL", "ssh://hpc"),
         ("TARGET_URL", "ssh://hpc/~/jobs"),
         ("BATCH_OPTIONS", "partition=long"),
     ],

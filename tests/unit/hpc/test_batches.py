@@ -15,14 +15,8 @@ import pytest
 from tests.support.worker_harness import virtual_time
 from warrener.core.ids import RunId, TaskRef
 from warrener.targets.base import JobFinished, JobLost
-from warrener_plugins.hpc.batch.base import (
-    BatchCommand,
-    BatchMember,
-    CommandResult,
-    JobArray,
-    SubmitDeferred,
-    SubmitUnconfirmed,
-)
+from warrener.targets.host import CommandResult
+from warrener_plugins.hpc.batch.base import BatchCommand, BatchMember, JobArray, SubmitDeferred, SubmitUnconfirmed
 from warrener_plugins.hpc.batch.command_runner import SLOWDOWN_DURATION_S, RateLimitedRunner
 from warrener_plugins.hpc.batch.queue import BatchQueueCache
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem

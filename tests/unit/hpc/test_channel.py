@@ -35,18 +35,12 @@ async def test_remote_reads_whole_handshake_before_reporting_error(
     await there.communicate()
 
 
-@pytest.mark.parametrize(
-    "program",
-    [
-        "targets.remote.target_server",
-        "targets.remote.run_dir_server",
-        "targets.remote.diagnostics",
-        "maintenance.remote_cleanup_server",
-    ],
-)
-def test_remote_module_needs_only_standard_library_and_helper_archive(program: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("module", ["target_server", "run_dir_server", "diagnostics", "cleanup_server"])
+def test_remote_module_needs_only_standard_library_and_helper_archive(module: str, tmp_path: Path) -> None:
     subprocess.run(["tar", "x"], input=build_helper_archive().tar, cwd=tmp_path, check=True, capture_output=True)
-    subprocess.run([sys.executable, "-E", "-S", "-c", f"import warrener.{program}"], cwd=tmp_path, check=True)
+    subprocess.run(
+        [sys.executable, "-E", "-S", "-c", f"import warrener_plugins.hpc.remote.{module}"], cwd=tmp_path, check=True
+    )
 
 
 WAITS = """
@@ -73,7 +67,7 @@ async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path
         sys.executable, "-c", WAITS + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
     )
     channel = RpcChannel(there.stdout, there.stdin, there.stdin.close)
-    await channel.handshake({"root": str(tmp_path), "program": "__main__"})
+    await channel.handshake({"root": str(tmp_path), "module": "__main__"})
     requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("clean_up", "poll")]
     await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up", "poll"])
     for one in requester:

@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from warrener.fs.job_files import JobFile
+from warrener.fs.retention import RetentionPolicy, select_removals
 from warrener.fs.site import SiteLayout
-from warrener.maintenance.site_cleanup import RetentionPolicy, SiteCleaner, select_removals
+from warrener.maintenance.site_cleanup import SiteCleaner
 from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote.file_cache import JobFileCache
 

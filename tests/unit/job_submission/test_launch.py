@@ -11,10 +11,11 @@ from warrener.core.ids import InstanceId
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.targets.host import get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import Assignment
 from warrener.workflow.spec.kinds import JobSpec
-from warrener_services.job_submission.launch import build_job, get_base_env
+from warrener_services.job_submission.launch import build_job
 
 BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}
 BUILT = {"path": "/site/envs/abc", "python": "/site/envs/abc/bin/python", "site_packages": "/x", "digest": "abc"}

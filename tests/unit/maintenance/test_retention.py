@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.maintenance.site_cleanup import (
+from warrener.fs.retention import (
     RETRIABLE_RETENTION_S,
     CleanupCandidate,
     RetentionPolicy,

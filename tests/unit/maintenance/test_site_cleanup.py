@@ -14,9 +14,10 @@ import pytest
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId
 from warrener.environments.lifecycle import record_use
+from warrener.fs.retention import CleanupCandidate, RetentionPolicy, select_removals
 from warrener.fs.site import SiteLayout
 from warrener.maintenance import site_cleanup as module
-from warrener.maintenance.site_cleanup import CleanupCandidate, RetentionPolicy, SiteCleaner, select_removals
+from warrener.maintenance.site_cleanup import SiteCleaner
 from warrener.messages.control import RunCompletion
 from warrener.targets.processes import get_boot_id
 from warrener.targets.runner import read_start_time

@@ -12,36 +12,27 @@ import fcntl
 import os
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import structlog
 
 from warrener.broker.base import Broker, Delivery
 from warrener.core.errors import ForgedMessageError, InvalidMessageError, UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_token
+from warrener.fs.retention import Cleaner, CleanerFactory, Removal, get_default_retention, select_removals
 from warrener.fs.safe_io import close_on_fork, get_filesystem_time_s
 from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.maintenance.site_cleanup import (
-    CleanupStoppedError,
-    Removal,
-    SiteCleaner,
-    get_default_retention,
-    select_removals,
-)
+from warrener.maintenance.site_cleanup import CleanupStoppedError, SiteCleaner
 from warrener.messages.base import decode
 from warrener.messages.control import RunCompletion, RunCompletionRequest, RunCompletionResponse
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
 from warrener.runtime.messaging import request_reply
-
-if TYPE_CHECKING:
-    from warrener_plugins.hpc.remote.channel import ChannelFactory
-    from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
 
 T = TypeVar("T")
 _MAX_INTERVAL_S = 3600.0
@@ -88,17 +79,17 @@ class PeriodicSiteCleaner:
             else min(_MAX_INTERVAL_S, max(_MIN_INTERVAL_S, self._retention_s / 24))
         )
 
-    async def run(self, connect_remote: ChannelFactory | None = None) -> None:
-        """Clean this site, or the remote one that `connect_remote` reaches, until cancelled.
+    async def run(self, open_remote: CleanerFactory | None = None) -> None:
+        """Clean this site, or the remote one whose cleaner `open_remote` opens, until cancelled.
 
         Errors are logged, and the cleanup is tried again after the next interval.
         """
         while True:
             await asyncio.sleep(self._interval_s * self._rng.uniform(0.5, 1))
             try:
-                await (self.clean() if connect_remote is None else self.clean_remote(connect_remote))
+                await (self.clean() if open_remote is None else self.clean_remote(open_remote))
             except Exception as error:  # noqa: BLE001 - a remote host can return anything
-                where = str(self._site.root) if connect_remote is None else "remote target"
+                where = str(self._site.root) if open_remote is None else "remote target"
                 log.warning("site cleanup failed, retrying at the next interval", site=where, reason=str(error))
 
     async def clean(self) -> list[Removal]:
@@ -119,23 +110,20 @@ class PeriodicSiteCleaner:
 
         return await _CleanupThread().run(clean_with_lock)
 
-    async def clean_remote(self, connect: ChannelFactory) -> list[Removal]:
+    async def clean_remote(self, open_cleaner: CleanerFactory) -> list[Removal]:
         """Remove unneeded directories from the remote job host.
 
         Raises:
             OSError: If the remote site cannot be accessed.
             UnavailableError: If the host or the schedulers do not respond.
         """
-        # Imported lazily, so that other workers start faster.
-        from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
+        thread = _CleanupThread()
+        async with open_cleaner(self._build_run_lookup(thread), thread.wait) as cleaner:
+            if cleaner is None:
+                return []
+            return await asyncio.wait_for(thread.run(lambda _: self._clean(cleaner)), _REMOTE_TIMEOUT_S)
 
-        with closing(await connect()) as channel:
-            cleaning = _CleanupThread().run(
-                lambda thread: self._clean(RemoteSiteCleaner(channel, self._build_run_lookup(thread), thread.wait))
-            )
-            return await asyncio.wait_for(cleaning, _REMOTE_TIMEOUT_S)
-
-    def _clean(self, cleaner: SiteCleaner | RemoteSiteCleaner) -> list[Removal]:
+    def _clean(self, cleaner: Cleaner) -> list[Removal]:
         try:
             policy = get_default_retention(self._retention_s, cleaner.get_disk_bytes())
             if policy.free_bytes is not None and cleaner.get_free_bytes() >= policy.free_bytes:

@@ -46,6 +46,8 @@ class TargetJobSettings(NamedTuple):
     """The longest timeout that any attempt of this job can have."""
     rejection: str = ""
     """The reason why the target rejects the job, if it does."""
+    config: Mapping[str, Json] = {}
+    """The settings for the target's plug-in."""
 
 
 def parse_target_settings(stored: Mapping[str, Json]) -> TargetJobSettings:
@@ -71,7 +73,10 @@ def apply_target_settings(
         problems.append(Problem((*path, "options", "gpu"), message))
     if resources:
         result["resources"] = resources
-    setup = {name: list(lines) for name, lines in (("init", settings.init), ("modules", settings.modules)) if lines}
+    setup: dict[str, Json] = {
+        name: list(lines) for name, lines in (("init", settings.init), ("modules", settings.modules)) if lines
+    }
+    setup |= {"config": dict(settings.config)} if settings.config else {}
     return result | ({"setup": setup} if setup else {})
 
 

@@ -428,10 +428,14 @@ def _validate_target_name(value: str) -> str:
 
 
 class SetupSpec(KindSpec):
-    """The setup before each command of a job: shell lines to run, and then environment modules to load."""
+    """The part of a job that only the targets file can set."""
 
     init: tuple[str, ...] = ()
+    """Shell lines that run before each command of the job."""
     modules: tuple[str, ...] = ()
+    """Environment modules that are loaded after `init`."""
+    config: dict[str, Any] = Field(default={})
+    """The settings for the target's plug-in."""
 
 
 class JobSpec(KindSpec):

@@ -5,7 +5,7 @@ batches (job arrays), and each element of a batch is called a member.
 
 target.py          `BatchTarget`, which combines the modules below
 base.py            the interface of a batch system: building its commands and parsing their output
-slurm.py           the implementation for Slurm; registry.py lists the implementations
+slurm.py           the implementation for Slurm
 command_runner.py  runs the batch system's commands, with rate limits
 starter.py         assigns attempts to batches, and avoids nodes on which a task was lost
 submitter.py       groups attempts into batches and submits them

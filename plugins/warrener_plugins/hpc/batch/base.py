@@ -13,20 +13,9 @@ from pathlib import PurePath
 from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
 from warrener.targets.base import Job, JobStatusUnknown
+from warrener.targets.host import CommandResult
 
 T = TypeVar("T")
-
-
-NOT_STARTED_EXIT_CODE = 127
-"""The exit code reported for a command that could not be started."""
-
-
-class CommandResult(NamedTuple):
-    """The exit code and output of a command. `code` is `None` if the command timed out."""
-
-    code: int | None
-    stdout: str = ""
-    stderr: str = ""
 
 
 @dataclass(frozen=True, slots=True)

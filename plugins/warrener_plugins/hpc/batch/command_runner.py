@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
-import signal
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -13,12 +11,15 @@ from typing import Final, Protocol, TypeVar
 
 import structlog
 
-from warrener_plugins.hpc.batch.base import NOT_STARTED_EXIT_CODE, BatchCommand, CommandResult
+from warrener.targets.host import CommandResult, run_command
+from warrener_plugins.hpc.batch.base import BatchCommand
 
 T = TypeVar("T")
 INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF")
 """The only worker variables that commands inherit. Batch systems pass variables on to jobs and store them in logs."""
-MAX_OUTPUT_BYTES = 64 * 1024 * 1024
+SLOWDOWN_DURATION_S: Final = 600.0
+
+log = structlog.get_logger(__name__)
 
 
 class CommandRunner(Protocol):
@@ -37,50 +38,7 @@ class LocalCommandRunner:
         self._env = {"PATH": os.defpath} | found | dict(env or {})
 
     async def run(self, command: BatchCommand[T]) -> T:
-        return command.parse(await self._execute(command))
-
-    async def _execute(self, command: BatchCommand[T]) -> CommandResult:
-        pipe = asyncio.subprocess.PIPE
-        stdin_fd = _create_memory_file(command.stdin)
-        try:
-            process = await asyncio.create_subprocess_exec(
-                *command.argv, stdin=stdin_fd, stdout=pipe, stderr=pipe, env=self._env, start_new_session=True
-            )
-        except OSError as error:
-            return CommandResult(NOT_STARTED_EXIT_CODE, stderr=f"{command.argv[0]} cannot be started: {error.strerror}")
-        finally:
-            os.close(stdin_fd)
-        try:
-            async with asyncio.timeout(command.timeout_s):
-                out, err = await process.communicate()
-        except TimeoutError:
-            return CommandResult(None)
-        finally:
-            if process.returncode is None:
-                with contextlib.suppress(ProcessLookupError):
-                    # Kill the whole group, because the command may be a site-specific wrapper script.
-                    os.killpg(process.pid, signal.SIGKILL)
-                await process.wait()
-        return CommandResult(process.returncode, _decode_output(out), _decode_output(err))
-
-
-def _create_memory_file(text: str) -> int:
-    """Return a descriptor of an in-memory file that contains a text. Unlike a pipe, it can safely be left unread."""
-    file = os.memfd_create("given", os.MFD_CLOEXEC)
-    with os.fdopen(os.dup(file), "wb") as writer:
-        writer.write(os.fsencode(text))
-    os.lseek(file, 0, os.SEEK_SET)
-    return file
-
-
-def _decode_output(data: bytes) -> str:
-    return data[:MAX_OUTPUT_BYTES].decode(errors="replace")
-
-
-log = structlog.get_logger(__name__)
-
-
-SLOWDOWN_DURATION_S: Final = 600.0
+        return command.parse(await run_command(command.argv, self._env, command.timeout_s, command.stdin))
 
 
 class RateLimiter:

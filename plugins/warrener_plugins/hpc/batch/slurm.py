@@ -18,13 +18,12 @@ from functools import cache
 from typing import Final
 
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
+from warrener.targets.host import NOT_STARTED_EXIT_CODE, CommandResult
 from warrener_plugins.hpc.batch.base import (
-    NOT_STARTED_EXIT_CODE,
     BatchCommand,
     BatchJobPhase,
     BatchJobStatus,
     BatchMember,
-    CommandResult,
     JobArray,
     JobStatusResult,
     SubmitAccepted,

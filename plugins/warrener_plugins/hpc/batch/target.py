@@ -25,7 +25,16 @@ from warrener.core.errors import FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
-from warrener.targets.base import DISK_FULL, Job, JobFinished, JobHandle, JobOutputReader, JobPostponed, JobStatus
+from warrener.targets.base import (
+    DISK_FULL,
+    Job,
+    JobFinished,
+    JobHandle,
+    JobOutputReader,
+    JobPostponed,
+    JobStatus,
+    reject_target_config,
+)
 from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.output_reader import LocalOutputReader
 from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem
@@ -83,6 +92,7 @@ class BatchTarget:
         self._starting: dict[AttemptRef, asyncio.Task[JobHandle | JobPostponed]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
+        reject_target_config(job)
         starting = self._starting.get(ref)
         if starting is None:
             starting = self._starting[ref] = asyncio.create_task(self._start(ref, job, metadata))

@@ -7,4 +7,6 @@ rpc_server.py      the request loop that all helpers share
 target_server.py   the helper that runs jobs; file_cache.py stores their files
 run_dir_server.py  the helper that manages run directories on the host
 diagnostics.py     the helper that inspects the host for an administrator
+cleanup_server.py  the helper that removes old directories; cleanup.py is its client
+cross_site.py      transfers the files of cross-site jobs; site_client.py calls `run_dir_server` for it
 """

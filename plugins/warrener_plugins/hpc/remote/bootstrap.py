@@ -18,63 +18,69 @@ from typing import NamedTuple
 
 from warrener_plugins.hpc.remote.codec import HANDSHAKE_MARKER
 
-_SHIPPED_MODULES = (
-    "__init__.py",
-    "core/__init__.py",
-    "core/errors.py",
-    "core/ids.py",
-    "core/sizes.py",
-    "environments/__init__.py",
-    "environments/lifecycle.py",
-    "fs/*.py",
-    "maintenance/__init__.py",
-    "maintenance/remote_cleanup_server.py",
-    "maintenance/site_cleanup.py",
-    "targets/*.py",
-    "targets/batch/*.py",
-    "targets/remote/__init__.py",
-    "targets/remote/codec.py",
-    "targets/remote/diagnostics.py",
-    "targets/remote/file_cache.py",
-    "targets/remote/rpc_server.py",
-    "targets/remote/run_dir_server.py",
-    "targets/remote/target_server.py",
-)
+_SHIPPED_MODULES = {
+    "structlog": ("*.py",),
+    "warrener": (
+        "__init__.py",
+        "core/__init__.py",
+        "core/errors.py",
+        "core/findings.py",
+        "core/ids.py",
+        "core/sizes.py",
+        "environments/__init__.py",
+        "environments/lifecycle.py",
+        "fs/*.py",
+        "maintenance/__init__.py",
+        "maintenance/site_cleanup.py",
+        "targets/*.py",
+    ),
+    "warrener_plugins": (
+        "__init__.py",
+        "hpc/__init__.py",
+        "hpc/batch/*.py",
+        "hpc/remote/__init__.py",
+        "hpc/remote/*_server.py",
+        "hpc/remote/codec.py",
+        "hpc/remote/diagnostics.py",
+        "hpc/remote/file_cache.py",
+    ),
+}
+"""The files of each package that are sent to the host. The helpers may import only these and the standard library."""
 
 BOOTSTRAP_SCRIPT = f"""
 import hashlib, importlib, io, json, os, pathlib, sys, tarfile
-asked, answer = sys.stdin.buffer, sys.stdout.buffer
-def say(word):
-    answer.write({HANDSHAKE_MARKER!r} + word + b"\\n"); answer.flush()
-def is_whole(file, digest):
+stdin, stdout = sys.stdin.buffer, sys.stdout.buffer
+def send_status(status):
+    stdout.write({HANDSHAKE_MARKER!r} + status + b"\\n"); stdout.flush()
+def is_intact(file, digest):
     return file.is_file() and hashlib.sha256(file.read_bytes()).hexdigest() == digest
-said = json.loads(asked.readline().decode())
+options = json.loads(stdin.readline().decode())
 if sys.version_info < (3, 11):
-    say(b"old %d.%d" % sys.version_info[:2]); sys.exit(1)
-root = pathlib.Path(said["root"])
-place = root / "bin" / said["digest"]
+    send_status(b"unsupported-python %d.%d" % sys.version_info[:2]); sys.exit(1)
+root = pathlib.Path(options["root"])
+install_dir = root / "bin" / options["digest"]
 try:
-    if said.get("is_there"):
+    if options.get("root_must_exist"):
         root.stat()
-    wrong = [name for name, digest in said["modules"].items() if not is_whole(place / name, digest)]
-    if wrong:
-        say(b"send")
-        packed = tarfile.open(fileobj=io.BytesIO(asked.read(int(asked.readline()))))
-        for folder in (root, place):
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for name in wrong:
-            (place / name).parent.mkdir(parents=True, exist_ok=True)
-            new = place / (".new-" + os.urandom(8).hex())
+    missing = [name for name, digest in options["modules"].items() if not is_intact(install_dir / name, digest)]
+    if missing:
+        send_status(b"send-archive")
+        archive = tarfile.open(fileobj=io.BytesIO(stdin.read(int(stdin.readline()))))
+        for directory in (root, install_dir):
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for name in missing:
+            (install_dir / name).parent.mkdir(parents=True, exist_ok=True)
+            temp_file = install_dir / (".new-" + os.urandom(8).hex())
             try:
-                new.write_bytes(packed.extractfile(name).read())
-                new.replace(place / name)
+                temp_file.write_bytes(archive.extractfile(name).read())
+                temp_file.replace(install_dir / name)
             finally:
-                new.unlink(missing_ok=True)
+                temp_file.unlink(missing_ok=True)
 except OSError as error:
-    say(b"broken " + str(error).encode()); sys.exit(1)
-say(b"ready")
-sys.path.insert(0, str(place))
-importlib.import_module(said.get("program", "warrener_plugins.hpc.remote.target_server")).main(said)
+    send_status(b"error " + str(error).encode()); sys.exit(1)
+send_status(b"ready")
+sys.path.insert(0, str(install_dir))
+importlib.import_module(options.get("module", "warrener_plugins.hpc.remote.target_server")).main(options)
 """
 """The script that the remote Python runs. It installs any missing or damaged modules, and then runs the helper.
 
@@ -96,15 +102,14 @@ def build_helper_archive() -> HelperArchive:
     """Build the archive of the helper's modules."""
     buffer, modules = io.BytesIO(), {}
     with tarfile.open(fileobj=buffer, mode="w") as tar:
-        warrener_dir, structlog_dir = _find_package_dir("warrener"), _find_package_dir("structlog")
-        files = [(warrener_dir, path) for pattern in _SHIPPED_MODULES for path in sorted(warrener_dir.glob(pattern))]
-        files += [(structlog_dir, path) for path in sorted(structlog_dir.glob("*.py"))]
-        for root, path in files:
-            data = path.read_bytes()
-            entry = tarfile.TarInfo(str(path.relative_to(root.parent)))
-            entry.size, entry.mode = len(data), 0o600
-            tar.addfile(entry, io.BytesIO(data))
-            modules[entry.name] = sha256(data).hexdigest()
+        for package, patterns in _SHIPPED_MODULES.items():
+            root = _find_package_dir(package)
+            for path in sorted(path for pattern in patterns for path in root.glob(pattern)):
+                data = path.read_bytes()
+                entry = tarfile.TarInfo(str(path.relative_to(root.parent)))
+                entry.size, entry.mode = len(data), 0o600
+                tar.addfile(entry, io.BytesIO(data))
+                modules[entry.name] = sha256(data).hexdigest()
     return HelperArchive(buffer.getvalue(), sha256(buffer.getvalue()).hexdigest()[:32], modules)
 
 

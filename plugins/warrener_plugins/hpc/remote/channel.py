@@ -75,7 +75,7 @@ class RpcChannel:
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT_S):
                 self._writer.write(json.dumps({**options, "digest": digest, "modules": modules}).encode() + b"\n")
                 status = await self._read_status()
-                if status == "send":
+                if status == "send-archive":
                     self._writer.write(b"%d\n" % len(archive) + archive)
                     await self._writer.drain()
                     status = await self._read_status()
@@ -87,7 +87,7 @@ class RpcChannel:
             ) from error
         if status != "ready":
             self.close()
-            old, reason = status.removeprefix("old "), status.removeprefix("broken ")
+            old, reason = status.removeprefix("unsupported-python "), status.removeprefix("error ")
             raise UnavailableError(
                 f"Python 3.11 or newer is required on the remote host, but it has {old}"
                 if old != status

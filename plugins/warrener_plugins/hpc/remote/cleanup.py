@@ -1,39 +1,33 @@
-"""Cleans up a site on an SSH host. `remote_cleanup_server` does the work there, with the code for local sites."""
+"""Cleans up a site on an SSH host. `cleanup_server` does the work there, with the code for local sites."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import asdict
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from pydantic import TypeAdapter
 
 from warrener.core.ids import RunId, is_run_id
-from warrener.maintenance.site_cleanup import (
-    REMOVAL_BATCH_SIZE,
+from warrener.fs.retention import (
     CleanupCandidate,
     CleanupResult,
+    CoroutineRunner,
     Removal,
     RetentionPolicy,
     RunStatusLookup,
-    fetch_run_statuses,
 )
+from warrener.maintenance.site_cleanup import REMOVAL_BATCH_SIZE, fetch_run_statuses
 from warrener_plugins.hpc.remote import cleanup_server
 from warrener_plugins.hpc.remote.channel import RpcChannel, translate_protocol_errors
-
-CLEANUP_SERVER_MODULE: Final = cleanup_server.__name__
-"""The module that must be running at the remote end of the RPC channel."""
 
 T = TypeVar("T")
 
 
 class RemoteSiteCleaner:
-    """The equivalent of `SiteCleaner` for a site on an SSH host. Its methods can also raise `UnavailableError`.
+    """The `Cleaner` for a site on an SSH host. The channel must lead to `cleanup_server`."""
 
-    The `wait` argument is a function that blocks until a coroutine has finished, and returns its result.
-    """
-
-    def __init__(self, channel: RpcChannel, get_statuses: RunStatusLookup, wait: Callable[[Any], Any]) -> None:
+    def __init__(self, channel: RpcChannel, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> None:
         self._channel, self._get_statuses, self._wait = channel, get_statuses, wait
         self.has_only_unknown_runs = False
 

@@ -1,4 +1,4 @@
-"""The RPC server that cleans up a site on an SSH host. `remote_cleanup` is its client.
+"""The RPC server that cleans up a site on an SSH host. `cleanup` is its client.
 
 The server cannot look up which runs have finished, so each request includes their statuses. A run that the request does
 not mention is assumed to be still running.
@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.core.ids import RunId
+from warrener.fs.retention import CleanupCandidate, Removal, RetentionPolicy
 from warrener.fs.site import SiteLayout
-from warrener.maintenance.site_cleanup import CleanupCandidate, Removal, RetentionPolicy, SiteCleaner, list_run_entries
+from warrener.maintenance.site_cleanup import SiteCleaner, list_run_entries
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
 RunStatusMap = Mapping[RunId, tuple[float | None, bool] | None]
@@ -27,7 +28,7 @@ class _RunStatus(NamedTuple):
 
 def main(options: dict[str, Any]) -> None:
     """Serve requests on standard input and output. `options["root"]` is the site's root directory."""
-    serve_rpc(_CleanupServer(SiteLayout("there", Path(options["root"]))))
+    serve_rpc(_CleanupServer(SiteLayout("remote", Path(options["root"]))))
 
 
 class _CleanupServer:

@@ -39,7 +39,7 @@ def encode_job(job: Job) -> dict[str, Any]:
     payload = {field.name: getattr(job, field.name) for field in fields(Job) if field.name != "lease_until_s"}
     return (
         payload
-        | {name: dict(payload[name]) for name in ("files", "env", "secrets", "options")}
+        | {name: dict(payload[name]) for name in ("files", "env", "secrets", "options", "config")}
         | {"directory": str(job.directory)}
     )
 

@@ -20,24 +20,34 @@ from weakref import WeakValueDictionary
 
 from pydantic import NonNegativeInt, TypeAdapter
 
+from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
+from warrener.core.findings import Finding
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import MAX_JOB_FILES, JobFile, collect_files, collect_inputs, validate_remote_files
+from warrener.fs.job_files import (
+    MAX_JOB_FILES,
+    JobFile,
+    TransferProgress,
+    WaitReporter,
+    collect_files,
+    collect_inputs,
+    validate_remote_files,
+)
 from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import DiskFullError
+from warrener.targets.provider import CrossSiteStager
 from warrener_plugins.hpc.remote.channel import translate_protocol_errors
-from warrener_plugins.hpc.remote.file_cache import JobFileCache, read_file_chunk
+from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
 from warrener_plugins.hpc.remote.site_client import (
     MAX_CONCURRENT_CHUNKS,
     CrossSiteJob,
     CrossSiteJobRegistry,
     RemoteSiteClient,
 )
-from warrener_services.job_submission.progress import TransferProgress, WaitReporter
 
 T = TypeVar("T")
 _FILES_ADAPTER = TypeAdapter(list[JobFile])
@@ -49,37 +59,37 @@ _MAX_TRANSFER_ROUNDS = 3
 _MAX_BACKOFF_S = 20.0
 
 
-class CrossSiteFileStager:
-    """Stages the files of a worker's cross-site jobs.
+class SshCrossSiteStager(CrossSiteStager):
+    """Stages the files of a worker's cross-site jobs over SSH, with one connection to each of the other sites."""
 
-    In every method, `directory` is inside the attempt's private directory at this site. The methods wait while the
-    other site is unreachable or a disk is full. They raise `TaskFailedError` and `OSError`.
-    """
-
-    def __init__(self, site: SiteLayout, worker: str, sites: Mapping[str, RemoteSiteClient], cache_bytes: int) -> None:
-        self._work, self._sites, self._cache = (
-            site.work_dir,
-            sites,
-            JobFileCache(site.input_cache_dir, worker, cache_bytes),
-        )
-        self._registry = CrossSiteJobRegistry(site.cross_site_dir / worker, sites)
+    def __init__(self, settings: Settings, worker: str) -> None:
+        self._site = site = SiteLayout(settings.site, settings.site_dir)
+        self._work = site.work_dir
+        cache_bytes = DEFAULT_CACHE_BYTES if settings.input_cache_size is None else settings.input_cache_size
+        self._cache = JobFileCache(site.input_cache_dir, worker, cache_bytes)
+        self._sites = {name: RemoteSiteClient(name, url, settings) for name, url in settings.site_urls.items()}
+        self._registry = CrossSiteJobRegistry(site.cross_site_dir / worker, self._sites)
         self._moving: set[AttemptRef] = set()
         """The attempts whose outputs may have been committed at the run's site, without a confirmation yet."""
         self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._threads = ThreadPoolExecutor(2 * MAX_CONCURRENT_CHUNKS, "cross-site")
         """A dedicated pool, because one file may take hours and other jobs need the shared threads."""
 
+    @property
+    def site_names(self) -> Collection[str]:
+        return self._sites.keys()
+
+    async def check(self) -> Sequence[Finding]:
+        return await asyncio.gather(*(site.check(self._site) for site in self._sites.values()))
+
     async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Release the files of cross-site jobs from earlier worker processes, except for the `active` attempts."""
-        if self._sites:
-            await self._registry.load()
+        await self._registry.load()
         for ref in self._registry.jobs.keys() - set(active):
             await self._release(ref, wait=False)
 
     async def stage_inputs(
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
     ) -> None:
-        """Download a job's inputs from the run's site into a directory."""
         job = await self._register_job(dispatch)
         await self._retry_while_unavailable(
             dispatch,
@@ -92,7 +102,6 @@ class CrossSiteFileStager:
     async def deliver_outputs(
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
     ) -> None:
-        """Upload a job's outputs and commit them to the run directory. They are also cached for other jobs."""
         job = await self._register_job(dispatch)
         await self._run_in_pool(_reject_oversized_sparse, directory, names)
         files = await self._run_in_pool(self._cache.cache_outputs, directory, names)
@@ -102,17 +111,17 @@ class CrossSiteFileStager:
         )
 
     async def roll_back(self, ref: AttemptRef) -> None:
-        """Roll back the outputs of an attempt that failed or was stopped while they were being committed."""
         if ref in self._moving:
             await self._release(ref, wait=True)
 
     async def clean_up(self, ref: AttemptRef) -> None:
-        """Remove an attempt's files at both sites, if it is a cross-site job."""
         if ref in self._registry.jobs:
             await self._release(ref, wait=True)
 
-    def close(self) -> None:
+    async def close(self) -> None:
         self._registry.close()
+        for site in self._sites.values():
+            await site.close()
 
     async def _release(self, ref: AttemptRef, *, wait: bool) -> None:
         # This runs in the background, because it waits for any copy that is in progress.
@@ -121,16 +130,8 @@ class CrossSiteFileStager:
         self._moving.discard(ref)
 
     async def _register_job(self, dispatch: Dispatch) -> CrossSiteJob:
-        """Register a cross-site job. Raises `TaskFailedError` if this worker has no access to the run's site."""
         assert dispatch.run_site is not None
-        if (name := dispatch.run_site.name) not in self._sites:
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"the run directory is at site {name}, which this worker cannot access; if that is the right "
-                f"site, set WARRENER_OTHER_SITES={name}=ssh://HOST/DIRECTORY on the worker, "
-                "where DIRECTORY is that site's WARRENER_SITE_ROOT",
-            )
-        await self._registry.add(job := CrossSiteJob(dispatch.ref, dispatch.project, name))
+        await self._registry.add(job := CrossSiteJob(dispatch.ref, dispatch.project, dispatch.run_site.name))
         return job
 
     async def _run_in_pool(self, function: Callable[..., T], *args: Any) -> T:

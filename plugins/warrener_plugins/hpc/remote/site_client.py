@@ -17,15 +17,22 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 import structlog
 
+from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
-from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError
+from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, WarrenerError
+from warrener.core.findings import Finding, fault, ok
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import open_parent
-from warrener.fs.safe_io import open_for_append
-from warrener_plugins.hpc.remote.channel import ChannelFactory, ProtocolError, RpcChannel
+from warrener.fs.safe_io import open_for_append, read_regular_file
+from warrener.fs.site import SITE_ID_FILE, SiteLayout
+from warrener.ssh.connections import SshConnectionPool
+from warrener_plugins.hpc.remote import run_dir_server
+from warrener_plugins.hpc.remote.channel import ProtocolError, RpcChannel
+from warrener_plugins.hpc.remote.ssh import build_url_connector
 
 log = structlog.get_logger(__name__)
 
@@ -33,6 +40,7 @@ _RECONNECT_DELAY_S = 1.0
 """How long a failed login applies to all jobs. Otherwise each of thousands of waiting jobs would try its own."""
 MAX_CONCURRENT_CHUNKS = 8
 PROBE_INTERVAL_S = 20.0
+_CHECK_TIMEOUT_S = 25.0
 _TRUSTED_CAUSES = (FailureCause.REJECTED, FailureCause.LOST)
 _MAX_ERROR_CHARS = 1_000
 
@@ -51,8 +59,18 @@ class RemoteSiteClient:
     All methods may raise `UnavailableError`, `TaskFailedError` and `OSError`.
     """
 
-    def __init__(self, name: str, connect: ChannelFactory) -> None:
-        self.name, self._connect = name, connect
+    def __init__(self, name: str, url: str, settings: Settings) -> None:
+        self.name = name
+        self._pool = SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file, user=urlsplit(url).username or "")
+        self._connect = build_url_connector(
+            self._pool,
+            url,
+            settings.other_sites_python,
+            module=run_dir_server.__name__,
+            site=name,
+            root_must_exist=True,
+            python_setting="WARRENER_OTHER_SITES_PYTHON",
+        )
         self.chunk_semaphore = asyncio.Semaphore(MAX_CONCURRENT_CHUNKS)
         """Limits memory use. It is held for each file chunk while that chunk is in memory."""
         self.last_response_s = 0.0
@@ -60,6 +78,23 @@ class RemoteSiteClient:
         self._channel: RpcChannel | None = None
         self._connect_lock = asyncio.Lock()
         self._last_error, self._retry_at_s = "", 0.0
+
+    async def close(self) -> None:
+        await self._pool.close()
+
+    async def check(self, own_site: SiteLayout) -> Finding:
+        """Check that the URL leads to a site directory, and that it is not the worker's own."""
+        subject, remedy = f"site {self.name}", "see WARRENER_OTHER_SITES in docs/operating/sites.md"
+        try:
+            found = await asyncio.wait_for(self.get_site_dir_id(), _CHECK_TIMEOUT_S)
+        except (WarrenerError, OSError) as error:
+            return fault(subject, str(error) or "no response", remedy)
+        with suppress(OSError):
+            if read_regular_file(own_site.root / SITE_ID_FILE, 100).strip() == found.encode():
+                return fault(subject, "the URL points to this worker's own site directory", remedy)
+        return ok(
+            subject, f"the URL points to a site directory; that site's workers must have WARRENER_SITE={self.name}"
+        )
 
     async def get_site_dir_id(self) -> str:
         """Return the ID of the remote site directory."""

@@ -28,7 +28,7 @@ def build_ssh_connector(
 ) -> ChannelFactory:
     """Return a function that starts a helper on a host and opens a channel to it.
 
-    `options` is passed to the helper's `main` function. The helper is `target_server`, unless `options["program"]`
+    `options` is passed to the helper's `main` function. The helper is `target_server`, unless `options["module"]`
     names another module.
     """
 

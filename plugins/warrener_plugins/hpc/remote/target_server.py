@@ -6,7 +6,6 @@ The jobs keep running after that, because runners and batch systems need neither
 from __future__ import annotations
 
 import asyncio
-import os
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from dataclasses import replace
@@ -16,10 +15,11 @@ from typing import Any
 from warrener.fs.job_files import JobFile
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.host import get_base_env
 from warrener.targets.local import LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
 from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
-from warrener_plugins.hpc.batch.registry import BATCH_SYSTEMS
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchTimeouts
 from warrener_plugins.hpc.batch.target import BatchTarget
 from warrener_plugins.hpc.remote import codec
@@ -35,7 +35,7 @@ def main(options: dict[str, Any]) -> None:
     lease_dir = FailoverLeaseDirectory(root / "failover" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
     if options["batch_system"]:
-        system = BATCH_SYSTEMS[options["batch_system"]](options["options"])
+        system = SlurmBatchSystem(options["options"])
         target = BatchTarget(
             root / "attempts",
             system,
@@ -73,7 +73,7 @@ class _TargetHandler:
 
     async def start(self, ref: list[Any], job: dict[str, Any], note: str) -> Any:
         parsed_job = codec.decode_job(job)
-        parsed_job = replace(parsed_job, env={**_get_base_env(), **parsed_job.env})
+        parsed_job = replace(parsed_job, env={**get_base_env(), **parsed_job.env})
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=note)
         return list(result) if isinstance(result, JobPostponed) else None
 
@@ -151,9 +151,3 @@ class _TargetHandler:
         if place is not None:
             reader.position = place
         return reader
-
-
-def _get_base_env() -> dict[str, str]:
-    """Return the environment variables of this host that jobs inherit."""
-    found = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "TMPDIR") if name in os.environ}
-    return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -15,9 +15,9 @@ from warrener_services.cli.options import JsonOption
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
     from warrener.core.ids import RunId
-    from warrener.maintenance.site_cleanup import CleanupCandidate, CleanupResult, Removal, RetentionPolicy, SiteCleaner
+    from warrener.fs.retention import Cleaner, CleanupCandidate, CleanupResult, Removal, RetentionPolicy
     from warrener.messages.control import RunCompletion
-    from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
+    from warrener.targets.provider import TargetProvider
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -72,18 +72,20 @@ def clean_site(
 ) -> None:
     """List the items to delete, ask for confirmation, and delete them.
 
-    With `on_target`, clean the machine on which the worker runs its jobs, which may be reached over SSH.
+    With `on_target`, clean the worker's target, which may have its own file system.
     """
     import sys
 
     from warrener.core.errors import InvalidRequestError
-    from warrener.maintenance.site_cleanup import CleanupResult, select_removals
+    from warrener.fs.retention import CleanupResult, select_removals
+    from warrener_services.job_submission.factory import create_provider
 
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")
-    is_remote = on_target and bool(settings.target_url)
-    where = settings.target_url if is_remote else str(settings.site_dir)
-    with _open_cleaner(settings, is_remote=is_remote) as cleaner:
+    provider = create_provider(settings) if on_target else None
+    remote = provider if provider is not None and provider.is_remote else None
+    where = settings.target_url if remote else str(settings.site_dir)
+    with _open_cleaner(settings, remote) as cleaner:
         try:
             free_bytes = cleaner.get_free_bytes()
             found = cleaner.scan(retention)
@@ -114,41 +116,38 @@ def clean_site(
 
 
 @contextmanager
-def _open_cleaner(settings: Settings, *, is_remote: bool) -> Iterator[SiteCleaner | RemoteSiteCleaner]:
+def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator[Cleaner]:
+    """Yield the cleaner of a remote target, or else that of this host's site."""
     import asyncio
 
     from warrener.client.sync_client import Client
+    from warrener.core.errors import InvalidRequestError
     from warrener.fs.site import SiteLayout
     from warrener.maintenance.site_cleanup import SiteCleaner
 
     with Client() as client:
-        if not is_remote:
-            yield SiteCleaner(
-                SiteLayout(settings.site, settings.site_dir),
-                _build_run_end_lookup(client.list_run_completions),
-                on_file=_create_progress_callback(),
-            )
+        get_statuses = _build_run_end_lookup(client.list_run_completions)
+        if remote is None:
+            site = SiteLayout(settings.site, settings.site_dir)
+            yield SiteCleaner(site, get_statuses, on_file=_create_progress_callback())
             return
-        from warrener_plugins.hpc.remote.cleanup import CLEANUP_SERVER_MODULE, RemoteSiteCleaner
-        from warrener_services.job_submission.factory import TargetFactory
-
         with asyncio.Runner() as runner:
-            place, wait = TargetFactory(settings), runner.get_loop().run_until_complete
+            wait, stack = runner.get_loop().run_until_complete, AsyncExitStack()
+            stack.push_async_callback(remote.close)
             try:
-                yield RemoteSiteCleaner(
-                    wait(place.build_connector(program=CLEANUP_SERVER_MODULE, is_there=True)()),
-                    _build_run_end_lookup(client.list_run_completions),
-                    wait,
-                )
+                cleaner = wait(stack.enter_async_context(remote.open_cleaner(get_statuses, wait)))
+                if cleaner is None:
+                    raise InvalidRequestError(f"{settings.target_url} keeps no files, so there is nothing to clean")
+                yield cleaner
             finally:
-                wait(place.close())
+                wait(stack.aclose())
 
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> RetentionPolicy:
     """Build a retention policy from the options. Raise `InvalidRequestError` if one is invalid."""
     from warrener.core.errors import InvalidRequestError
     from warrener.core.sizes import parse_size
-    from warrener.maintenance.site_cleanup import RetentionPolicy
+    from warrener.fs.retention import RetentionPolicy
     from warrener.scheduling.retries import parse_duration
 
     if not (older_than or keep_free or max_size):

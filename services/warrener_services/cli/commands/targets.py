@@ -215,8 +215,8 @@ def check(
     """
     from warrener.core.errors import InvalidRequestError
     from warrener.scheduling.retries import parse_duration
-    from warrener_services.cli.doctor import targets as checks
     from warrener_services.cli.doctor.runner import report_findings
+    from warrener_services.cli.doctor.targets import check_target
 
     try:
         within_s = parse_duration(wait).total_seconds()
@@ -224,7 +224,7 @@ def check(
         raise InvalidRequestError(f"--wait: {error}") from None
     for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    found = checks.check_target(_load_target_settings(name), job_timeout_s=within_s if job else None)
+    found = check_target(_load_target_settings(name), job_timeout_s=within_s if job else None)
     raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
 
 

@@ -20,6 +20,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import WarrenerError
 from warrener.core.findings import CheckStatus, Finding, fault
 from warrener.scheduling.alerts import redact_secrets, strip_control_characters, to_single_line
+from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import backends, host, membership, services, targets
 from warrener_services.cli.doctor.host import DoctorCheck
 from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
@@ -39,7 +40,7 @@ T = TypeVar("T")
 
 _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     *host.HOST_CHECKS,  # Prerequisites come before the things that depend on them.
-    (targets.TARGET_SUBJECT, targets.check_target_host),
+    (HOST_SUBJECT, targets.check_target_host),
     ("accounts", targets.check_accounts),
     ("site usage", host.check_site_usage),
     ("broker", backends.check_broker),

@@ -1,0 +1,225 @@
+"""The plug-in interface for targets, and the plug-in for the local target. See docs/plugins.md.
+
+A `TargetProvider` is everything that Warrener needs to know about one type of target. It creates the `Target` that runs
+the jobs, declares the type's settings in the targets file, and supplies its checks and its cleanup.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+from pathlib import Path
+from typing import ClassVar, Final, Protocol
+from urllib.parse import urlsplit
+
+from pydantic import BaseModel, ConfigDict
+
+from warrener.config.settings import Settings
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.findings import Finding, ok
+from warrener.core.ids import AttemptRef, WorkerName
+from warrener.fs.job_files import WaitReporter
+from warrener.fs.retention import Cleaner, CoroutineRunner, RunStatusLookup
+from warrener.fs.site import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.plugins import PluginGroup
+from warrener.scheduling.alerts import to_single_line
+from warrener.targets.base import FailoverStore, Job, Target
+from warrener.targets.cgroups import find_cgroups
+from warrener.targets.host import CommandResult, evaluate_host, get_base_env, inspect_host, run_command
+from warrener.targets.local import LocalTarget
+
+LOCAL_TYPE: Final = "local"
+HOST_SUBJECT: Final = "job host"
+"""The subject of the finding that says whether the target can be reached."""
+CHECK_TIMEOUT_S: Final = 20.0
+"""The timeout of a command that a check runs."""
+_MAX_MESSAGE_CHARS: Final = 200
+
+
+class TargetTypeConfig(BaseModel):
+    """The base class for the `config` section of a target in the targets file. An unknown field is an error."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+
+class CrossSiteStager(AsyncCloseable, Protocol):
+    """Transfers the files of a worker's cross-site jobs, whose run directory is at another site.
+
+    `directory` is always inside the attempt's private directory at the worker's site. The transfers wait while the
+    other site is unreachable or a disk is full. They raise `TaskFailedError` and `OSError`.
+    """
+
+    async def stage_inputs(
+        self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
+    ) -> None:
+        """Download a job's inputs from the run's site into a directory."""
+        ...
+
+    async def deliver_outputs(
+        self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
+    ) -> None:
+        """Upload a job's outputs from a directory, and commit them to the run directory."""
+        ...
+
+    async def roll_back(self, ref: AttemptRef) -> None:
+        """Roll back the outputs of an attempt that failed or was stopped while they were being committed."""
+        ...
+
+    async def clean_up(self, ref: AttemptRef) -> None:
+        """Remove an attempt's files at both sites, if it is a cross-site job."""
+        ...
+
+    async def recover(self, active: Collection[AttemptRef]) -> None:
+        """Release the files of cross-site jobs from earlier worker processes, except for the `active` attempts."""
+        ...
+
+    async def check(self) -> Sequence[Finding]:
+        """Check the access to each of the other sites."""
+        ...
+
+    @property
+    def site_names(self) -> Collection[str]:
+        """The sites that this stager can reach."""
+        ...
+
+
+class TargetProvider(ABC, AsyncCloseable):
+    """The base class of target plug-ins. Only `create_target` must be implemented.
+
+    A worker or an administrative command creates one provider, and closes it when it exits. The constructor must not
+    connect to anything. It raises `InvalidSettingsError` if the settings do not suit this type of target.
+
+    Attributes:
+        settings: The worker's settings. `settings.target_url` says where the target is.
+        worker: The worker's name. Workers with the same name are standbys for each other.
+        site: The directories as the jobs see them. The default is the worker's own site.
+    """
+
+    config_model: ClassVar[type[BaseModel]] = TargetTypeConfig
+    """The model that validates `config` in the targets file. Each job receives that section as `Job.config`."""
+
+    supports_batch_options: bool = False
+    """Whether jobs may set `options` and request several nodes or tasks. `warrener admin targets check` uses this."""
+
+    is_remote: ClassVar[bool] = False
+    """Whether jobs cannot see the worker's files. If so, set `site`, and implement `RemoteFileStore` in the target."""
+
+    def __init__(self, settings: Settings, worker: WorkerName) -> None:
+        self.settings = settings
+        self.worker = worker
+        self.site = SiteLayout(settings.site, settings.site_dir)
+
+    @abstractmethod
+    async def create_target(self) -> Target:
+        """Return the object that runs the jobs. It must find the jobs that earlier processes have started.
+
+        Raises:
+            InvalidSettingsError: If the target cannot work with the worker's settings.
+        """
+
+    def get_failover_store(self, target: Target) -> FailoverStore | None:
+        """Return the store in which workers with the same name elect the active one, or `None` to allow only one.
+
+        By default, this is the target itself if it implements `FailoverStore`.
+        """
+        return target if isinstance(target, FailoverStore) else None
+
+    async def close(self) -> None:
+        """Close the connections of the provider and of its target. The jobs must keep running."""
+
+    async def check(self) -> Sequence[Finding]:
+        """Return the findings of quick checks for `warrener admin doctor`. The default has none.
+
+        Raises:
+            UnavailableError: If the target cannot be reached. It is reported as a fault, as is `OSError`.
+        """
+        return []
+
+    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[Finding]:
+        """Check whether the target would accept the jobs that the targets file allows, without running any.
+
+        `warrener admin targets check` calls this after `check`, unless that has found a fault.
+
+        Args:
+            job: A job with the target's default resources and its `config`.
+            options: The batch system options that jobs may set, each with its allowed values.
+        """
+        del job, options
+        return []
+
+    async def run_command(self, argv: Sequence[str]) -> CommandResult | None:
+        """Run a short command on the job host, to check a target's `init` lines and applications.
+
+        Returns:
+            The command's result, or `None` if the target has no such host. That is the default, and skips the checks.
+        """
+        del argv
+        return None
+
+    def open_cleaner(
+        self, get_statuses: RunStatusLookup, wait: CoroutineRunner
+    ) -> AbstractAsyncContextManager[Cleaner | None]:
+        """Open a cleaner for the files that runs leave on a remote target. It is called only if `is_remote` is set.
+
+        Workers use it periodically, and so does `warrener admin targets clean`.
+
+        Args:
+            get_statuses: Looks up which runs have finished. It blocks.
+            wait: Lets the cleaner's blocking methods run a coroutine on the provider's event loop.
+
+        Returns:
+            A context manager for the cleaner, or for `None` if `Target.clean_up` leaves nothing behind (the default).
+        """
+        del get_statuses, wait
+        return nullcontext()
+
+    @classmethod
+    def create_cross_site_stager(cls, settings: Settings, worker: WorkerName) -> CrossSiteStager:
+        """Return the stager for `WARRENER_OTHER_SITES`, whose URLs have the name of this plug-in as their scheme.
+
+        Raises:
+            InvalidSettingsError: If this type of target cannot reach other sites, which is the default.
+        """
+        del settings, worker
+        raise InvalidSettingsError("WARRENER_OTHER_SITES: URLs with this scheme cannot be used to reach other sites")
+
+
+TARGET_PROVIDERS: Final = PluginGroup[TargetProvider]("warrener.targets", "target type", TargetProvider)
+
+
+def get_target_type(settings: Settings) -> str:
+    """Return the name of a worker's target plug-in: the scheme of its target URL, or its batch system, or `local`."""
+    return urlsplit(settings.target_url).scheme or settings.batch_system or LOCAL_TYPE
+
+
+def format_command_error(result: CommandResult) -> str:
+    """Describe in one line why the command of a check failed."""
+    if result.code is None:
+        return f"no response within {CHECK_TIMEOUT_S:g} s"
+    return to_single_line(result.stderr or result.stdout, _MAX_MESSAGE_CHARS) or f"exit code {result.code}"
+
+
+class LocalProvider(TargetProvider):
+    """Runs jobs on the worker's host."""
+
+    async def create_target(self) -> Target:
+        try:
+            cgroups = await asyncio.to_thread(find_cgroups, self.settings.cgroup)
+        except OSError as error:
+            raise InvalidSettingsError(f"WARRENER_CGROUP is {self.settings.cgroup!r}: {error}") from error
+        return LocalTarget(self.site.attempts_dir, cgroups)
+
+    async def check(self) -> Sequence[Finding]:
+        facts = await asyncio.to_thread(inspect_host, self.site.root)
+        return [
+            ok(HOST_SUBJECT, f"this host; jobs run as {facts.user}, under Python {facts.python}"),
+            *evaluate_host(facts, self.site.root, time.time()),
+        ]
+
+    async def run_command(self, argv: Sequence[str]) -> CommandResult:
+        return await run_command(argv, get_base_env(), CHECK_TIMEOUT_S)

@@ -1,0 +1,196 @@
+"""The target plug-ins `slurm`, for a worker on a login node, and `ssh`, for a host with or without Slurm."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from random import SystemRandom
+from typing import Any
+from urllib.parse import urlsplit
+
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidSettingsError, UnavailableError
+from warrener.core.findings import Finding, ok, skipped, warning
+from warrener.core.ids import WorkerName
+from warrener.fs.retention import Cleaner, CoroutineRunner, RunStatusLookup
+from warrener.fs.site import SiteLayout
+from warrener.scheduling.retries import format_duration
+from warrener.ssh.connections import SshConnectionPool
+from warrener.targets.base import ActiveWorkerRecord, FailoverStore, Job, Target
+from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.host import CommandResult, evaluate_host
+from warrener.targets.provider import HOST_SUBJECT, CrossSiteStager, TargetProvider
+from warrener.worker.failover import ActiveWorkerState
+from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
+from warrener_plugins.hpc.probe import TargetProbe
+from warrener_plugins.hpc.remote import cleanup_server, diagnostics
+from warrener_plugins.hpc.remote.channel import ChannelFactory
+from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
+from warrener_plugins.hpc.remote.cross_site import SshCrossSiteStager
+from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES
+from warrener_plugins.hpc.remote.ssh import build_url_connector
+from warrener_plugins.hpc.remote.target import RemoteTarget
+from warrener_plugins.hpc.slurm_checks import check_slurm, check_slurm_options
+
+
+class _HpcProvider(TargetProvider):
+    """The settings and the checks that the Slurm and SSH targets share."""
+
+    def __init__(self, settings: Settings, worker: WorkerName) -> None:
+        super().__init__(settings, worker)
+        self.supports_batch_options = bool(settings.batch_system)
+        self._batch_options = shlex.split(settings.batch_options)
+        self._orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
+
+    @abstractmethod
+    async def _get_probe(self) -> TargetProbe:
+        """Return the probe for the job host."""
+
+    async def check(self) -> Sequence[Finding]:
+        probe, url = await self._get_probe(), self.settings.target_url
+        facts, started_s = await probe.get_host_facts(), time.time()
+        record = await probe.read_active_record(self.worker)
+        where = f"{url} responds in {(time.time() - started_s) * 1000:.0f} ms" if url else "this host"
+        findings = [ok(HOST_SUBJECT, f"{where}; jobs run as {facts.user}, under Python {facts.python}")]
+        if probe.channel is not None and probe.channel.banner_bytes:
+            message = (
+                f"its startup files print {probe.channel.banner_bytes:,} bytes; "
+                "this does not affect jobs, but breaks SFTP on many hosts"
+            )
+            findings.append(warning("login shell", message, "make them print only in interactive shells"))
+        findings += evaluate_host(facts, self.site.root, started_s)
+        findings.append(_evaluate_active_worker(self.worker, record))
+        if self.settings.batch_system:
+            findings += [finding async for finding in check_slurm(probe, facts.uid, self.settings.slots)]
+        return findings
+
+    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[Finding]:
+        if not self.settings.batch_system:
+            return []
+        findings = check_slurm_options(await self._get_probe(), job, options, self._batch_options)
+        return [finding async for finding in findings]
+
+    async def run_command(self, argv: Sequence[str]) -> CommandResult:
+        return await (await self._get_probe()).run(argv)
+
+
+class SlurmProvider(_HpcProvider):
+    """Submits jobs to Slurm from a login node, which shares the site's directory with the compute nodes."""
+
+    def __init__(self, settings: Settings, worker: WorkerName) -> None:
+        if settings.target_url:
+            raise InvalidSettingsError("WARRENER_TARGET_URL: Slurm has no URL; set WARRENER_BATCH_SYSTEM=slurm instead")
+        super().__init__(settings, worker)
+        self._lease_dir = FailoverLeaseDirectory(self.site.failover_dir / worker, self._orphan_after_s)
+
+    async def create_target(self) -> Target:
+        system = SlurmBatchSystem(self._batch_options)
+        return BatchTarget(self.site.attempts_dir, system, LocalCommandRunner(), lease_dir=self._lease_dir)
+
+    def get_failover_store(self, target: Target) -> FailoverStore:
+        del target
+        return self._lease_dir
+
+    async def _get_probe(self) -> TargetProbe:
+        return TargetProbe(self.site.root)
+
+
+class SshProvider(_HpcProvider):
+    """Runs jobs on an SSH host, directly or through its Slurm.
+
+    Everything shares one connection, because hosts ban clients that log in too often.
+    """
+
+    is_remote = True
+
+    def __init__(self, settings: Settings, worker: WorkerName) -> None:
+        url = urlsplit(settings.target_url)
+        if not url.hostname or url.path in ("", "/"):
+            raise InvalidSettingsError(
+                "WARRENER_TARGET_URL: write ssh://HOST/DIRECTORY or ssh://USER@HOST:PORT/DIRECTORY, "
+                "with an absolute directory path"
+            )
+        if settings.batch_system not in ("", "slurm"):
+            raise InvalidSettingsError("WARRENER_BATCH_SYSTEM: only slurm can be used over SSH")
+        super().__init__(settings, worker)
+        self.site = SiteLayout(settings.site, Path(url.path))
+        self._pool = SshConnectionPool(
+            settings.ssh_dir, key=settings.ssh_key_file, user=url.username or settings.account
+        )
+        self._probe: TargetProbe | None = None
+
+    async def create_target(self) -> Target:
+        self._close_probe()  # The host may allow only one session per connection.
+        cache_bytes = self.settings.input_cache_size
+        connect = self.build_connector(
+            worker=self.worker,
+            orphan_after_s=self._orphan_after_s,
+            batch_system=self.settings.batch_system,
+            options=self._batch_options,
+            env={},
+            timeouts={},
+            stop_poll_interval_s=STOP_POLL_INTERVAL_S,
+            cache_bytes=DEFAULT_CACHE_BYTES if cache_bytes is None else cache_bytes,
+        )
+        return RemoteTarget(connect, SystemRandom())
+
+    async def close(self) -> None:
+        self._close_probe()
+        await self._pool.close()
+
+    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[Finding]:
+        return [await self._check_second_session(), *await super().check_jobs(job, options)]
+
+    @asynccontextmanager
+    async def open_cleaner(self, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> AsyncIterator[Cleaner]:
+        with closing(await self.build_connector(module=cleanup_server.__name__, root_must_exist=True)()) as channel:
+            yield RemoteSiteCleaner(channel, get_statuses, wait)
+
+    @classmethod
+    def create_cross_site_stager(cls, settings: Settings, worker: WorkerName) -> CrossSiteStager:
+        return SshCrossSiteStager(settings, worker)
+
+    def build_connector(self, **helper_options: Any) -> ChannelFactory:
+        """Return a function that starts a helper on the job host and opens a channel to it."""
+        return build_url_connector(self._pool, self.settings.target_url, self.settings.target_python, **helper_options)
+
+    async def _get_probe(self) -> TargetProbe:
+        if self._probe is None:
+            self._probe = TargetProbe(self.site.root, await self.build_connector(module=diagnostics.__name__)())
+        return self._probe
+
+    def _close_probe(self) -> None:
+        if self._probe is not None:
+            self._probe.close()
+            self._probe = None
+
+    async def _check_second_session(self) -> Finding:
+        await self._get_probe()
+        try:
+            (await self.build_connector(module=diagnostics.__name__)()).close()
+        except UnavailableError:
+            return warning(
+                "sessions",
+                "the host allows only one SSH session per connection, "
+                "so the worker cannot clean up there while it monitors jobs",
+                "run `warrener admin targets clean` periodically, or ask the host's administrators for MaxSessions 2",
+            )
+        return ok("sessions", "the host allows the two SSH sessions per connection that a worker needs")
+
+
+def _evaluate_active_worker(name: str, record: ActiveWorkerRecord) -> Finding:
+    """Report which worker is currently the active one for the target's jobs."""
+    subject = "active worker"
+    if not record.token:
+        return skipped(subject, f"no worker {name} has used this target yet")
+    active = ActiveWorkerState.parse(record.payload)
+    if record.age_s < active.lease_s and not active.released:
+        return ok(subject, f"worker {name} on {active.host} is monitoring the jobs")
+    silent = f"no worker has monitored the jobs of {name} for {format_duration(round(record.age_s))}; they keep running"
+    return warning(subject, silent, f"start a worker {name}, on {active.host} or another host")
