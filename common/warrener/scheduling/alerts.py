@@ -20,6 +20,7 @@ from enum import StrEnum
 from types import MappingProxyType
 
 from warrener.core import credentials
+from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import DEFAULT_PROJECT
 
 MAX_LINE_LENGTH = 500
@@ -242,14 +243,6 @@ def build_incident_key(kind: str, subject: str) -> str:
 # These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part
 # begins or is possessive (`++`, `*+`). Groups must not be possessive, because Python before 3.11.5 then loses part of
 # the match. A secret is recognised by the characters just before its value, so no pattern scans backwards.
-_ESCAPE_SEQUENCES = re.compile(
-    r"\x1b(?:\[[0-?]*+[ -/]*+[@-~]|[\]PX^_][^\x07\x1b\n]*+(?:\x07|\x1b\\)?|[ -/]*+[0-~])|\x9b[0-?]*+[ -/]*+[@-~]"
-)
-# Control characters, bidirectional overrides, invisible characters (except joiners, which some scripts need), and lone
-# surrogates, which cannot be encoded.
-_UNSAFE_CHARACTERS = re.compile(
-    "[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u202a-\u202e\u2060-\u2069\ufeff\ud800-\udfff]"
-)
 _SECRET_PATTERN = re.compile(
     credentials.URL_PASSWORD_REGEX
     + r"""
@@ -269,12 +262,6 @@ _SECRET_MARKERS = (
 )  # fmt: skip
 """Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
 _REDACTION = "***"
-
-
-def strip_control_characters(text: str) -> str:
-    """Remove characters that could control a terminal or corrupt an email. Newlines and tabs are kept."""
-    text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\u2028", "\n").replace("\u2029", "\n")
-    return _UNSAFE_CHARACTERS.sub("", _ESCAPE_SEQUENCES.sub("", text) if "\x1b" in text or "\x9b" in text else text)
 
 
 def to_single_line(text: str, max_length: int) -> str:

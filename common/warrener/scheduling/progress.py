@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
-from warrener.scheduling.alerts import strip_control_characters
+from warrener.core.control_characters import strip_control_characters
 
 MAX_MESSAGE_LENGTH: Final = 100
 """The maximum number of characters in a progress message."""

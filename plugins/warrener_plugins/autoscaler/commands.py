@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.commands.serve import read_cluster_settings, run_service_and_exit
+from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_result, print_table
 from warrener_services.cli.groups import command, create_group
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, open_client, parse_duration_option
 
 if TYPE_CHECKING:
     from warrener.api.admin import PoolView
@@ -30,10 +32,7 @@ def status(*, as_json: JsonOption = False) -> None:
 
     Example: warrener workers autoscaler status
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         pools = client.list_pools()
     if as_json:
         print_json(pools)
@@ -47,8 +46,6 @@ def status(*, as_json: JsonOption = False) -> None:
 
 
 def _print_pools(pools: list[PoolView]) -> None:
-    from warrener_services.cli.formatting.terminal import format_age, print_line, print_table
-
     print_table(
         ("POOL", "QUEUES", "SITE", "HOST", "RUNNING", "DRAINING", "DESIRED", "MIN-MAX", "LAST SEEN"),
         [
@@ -80,19 +77,16 @@ def check(
     Example: warrener workers autoscaler check autoscaler.yaml
     """
     from warrener.config.settings import Settings
-    from warrener.core.errors import InvalidRequestError
     from warrener_plugins.autoscaler.config import read_autoscaler_config
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     path = file or Settings.read().autoscaler
     if path is None:
         raise InvalidRequestError("specify an autoscaler FILE, or set WARRENER_AUTOSCALER")
     rules = read_autoscaler_config(path)
-    if as_json:
-        print_json({"file": str(path), "pools": list(rules.pools)})
-        return
-    print_line(
-        f"{path} is valid: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}."
+    print_result(
+        {"file": str(path), "pools": list(rules.pools)},
+        f"{path} is valid: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}.",
+        as_json=as_json,
     )
 
 
@@ -127,15 +121,12 @@ def serve_worker(
     ] = None,
 ) -> None:
     """Run several kinds of task in one process, with shared slots."""
-    from warrener.core.errors import InvalidSettingsError
-    from warrener.scheduling.retries import parse_duration
     from warrener_plugins.autoscaler.multi_kind import REBALANCE_COOLDOWN
     from warrener_plugins.autoscaler.multi_kind_service import DEFAULT_KINDS, create_multi_kind_worker
 
     settings = read_cluster_settings()
-    try:
-        interval = REBALANCE_COOLDOWN if rebalance_interval is None else parse_duration(rebalance_interval)
-    except ValueError as error:
-        raise InvalidSettingsError(f"--rebalance-interval: {error}") from error
+    interval = REBALANCE_COOLDOWN
+    if rebalance_interval is not None:
+        interval = parse_duration_option("--rebalance-interval", rebalance_interval)
     run = create_multi_kind_worker(kinds or DEFAULT_KINDS, app or [], interval, settings)
     run_service_and_exit("worker", lambda _: run(), settings)

@@ -11,8 +11,9 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import print_stderr
 from warrener_services.cli.groups import command
-from warrener_services.cli.options import RunArgument
+from warrener_services.cli.options import RunArgument, open_client
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -41,10 +42,7 @@ def provenance(
     ] = None,
 ) -> None:
     """Export a record of what a run did, where, and with which data."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_stderr
-
-    with Client() as client:
+    with open_client() as client:
         document = client.get_provenance(run, output_format.value)
     if output is None:
         sys.stdout.write(json.dumps(document, indent=2) + "\n")

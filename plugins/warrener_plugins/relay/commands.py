@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import OverloadedError, UnavailableError
+from warrener_services.cli.formatting.terminal import format_json, print_line, print_stderr
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
@@ -51,7 +52,6 @@ def relay(
     import asyncio
 
     from warrener_plugins.relay.delivery import SubmissionTable
-    from warrener_services.cli.formatting.terminal import print_stderr
 
     async def work() -> int:
         async with SubmissionTable(database) as table:
@@ -73,7 +73,6 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
     from warrener.config.settings import Settings
     from warrener.messages.signing import read_submit_key
     from warrener_plugins.relay.delivery import deliver_pending
-    from warrener_services.cli.formatting.terminal import print_stderr
 
     key, rejected, last_error = read_submit_key(Settings.read().keys_dir), False, ""
     async with AsyncClient(overload_timeout_s=0) as client:
@@ -81,7 +80,7 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
             try:
                 async for relayed in deliver_pending(table, client, key):
                     rejected |= bool(relayed.problem)
-                    _print_relayed(relayed, json_wanted=as_json)
+                    _print_relayed(relayed, as_json=as_json)
                 last_error, delay_s = "", _POLL_INTERVAL_S
             except UnavailableError as error:
                 if once:
@@ -97,10 +96,8 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
             await asyncio.sleep(delay_s)
 
 
-def _print_relayed(relayed: RelayResult, *, json_wanted: bool) -> None:
-    from warrener_services.cli.formatting.terminal import format_json, print_line, print_stderr
-
-    if json_wanted:
+def _print_relayed(relayed: RelayResult, *, as_json: bool) -> None:
+    if as_json:
         print_line(format_json({"row": relayed.row_id, "runs": relayed.runs, "problem": relayed.problem}))
     elif relayed.problem:
         print_stderr(f"Row {relayed.row_id} was rejected (use --retry-failed to try it again): {relayed.problem}")

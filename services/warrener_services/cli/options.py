@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
 from warrener.core.errors import InvalidRequestError
+
+if TYPE_CHECKING:
+    from warrener.client.sync_client import Client
 
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`.")]
 RunsArgument = Annotated[list[str], typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")]
@@ -26,6 +30,41 @@ EnvOption = Annotated[
     str | None, typer.Option("--env", metavar="NAME", help="Select a set of the workflow's `values`, e.g. prod.")
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
+ReasonOption = Annotated[str, typer.Option(help="A reason to record.")]
+CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]
+PublicReasonOption = Annotated[str, typer.Option(help="A reason to show to other users.")]
+KeyOption = Annotated[str | None, typer.Option(help="Idempotency key: repeating it returns the same run.")]
+WatchOption = Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")]
+PreviewChangesOption = Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")]
+ParamOption = Annotated[
+    list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter. Repeatable.")
+]
+WorkflowArgument = Annotated[str, typer.Argument(metavar="WORKFLOW", help="The name of a deployed workflow.")]
+WorkflowProjectOption = Annotated[str | None, typer.Option(help="The project of the workflow.")]
+
+UNVERIFIED_OWNER_NOTE = (
+    "Shares, quotas and `allow` rely on the owner or project that a client claims. They are not a security boundary."
+)
+
+T = TypeVar("T")
+
+
+def open_client(**options: Any) -> Client:
+    """Create a client for the gateway in the settings. It is imported here, so that the help does not wait for it."""
+    from warrener.client.sync_client import Client
+
+    return Client(**options)
+
+
+def parse_duration_option(option: str, text: str) -> timedelta:
+    """Parse a duration such as `2h`. Raise `InvalidRequestError`, naming the option, if it is invalid."""
+    from warrener.scheduling.retries import parse_duration
+
+    try:
+        return parse_duration(text)
+    except ValueError as error:
+        raise InvalidRequestError(f"{option}: {error}") from None
 
 
 def split_run_and_task(text: str, task_argument: str | None = None) -> tuple[str, str | None]:
@@ -46,18 +85,6 @@ def require_run_and_task(run: str, task: str | None) -> tuple[str, str]:
     return run, task
 
 
-UNVERIFIED_OWNER_NOTE = (
-    "Shares, quotas and `allow` rely on the owner or project that a client claims. They are not a security boundary."
-)
-
-
-T = TypeVar("T")
-
-ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
-ReasonOption = Annotated[str, typer.Option(help="A reason to record.")]
-CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]
-
-
 def parse_json_argument(text: str, label: str) -> Any:
     """Parse a JSON argument. Raise `InvalidRequestError` if it is invalid."""
     try:
@@ -74,14 +101,3 @@ def fetch_all_pages(fetch_page: Callable[[str], Sequence[T]], get_cursor: Callab
     while page := fetch_page(get_cursor(found[-1]) if found else ""):
         found += page
     return found
-
-
-def print_result(result: Any, message: str, *, as_json: bool) -> None:
-    """Print `result` as JSON if `as_json` is set, and otherwise print `message`."""
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    print_json(result) if as_json else print_line(message)
-
-
-WorkflowArgument = Annotated[str, typer.Argument(metavar="WORKFLOW", help="The name of a deployed workflow.")]
-WorkflowProjectOption = Annotated[str | None, typer.Option(help="The project of the workflow.")]

@@ -110,7 +110,7 @@ def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path
     Raises:
         InvalidRequestError: If the file or a pair is invalid.
     """
-    params: dict[str, Json] = {} if file is None else _read_params_file(file)
+    params: dict[str, Json] = {} if file is None else read_mapping(str(file), f"--params {file}", is_params=True)
     typed: set[str] = set()
     for pair in pairs:
         name, equals, text = pair.partition("=")
@@ -132,10 +132,6 @@ def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
             raise InvalidRequestError(f"{option} {pair!r}: expected name=value, with each name used once")
         found[name] = parse_yaml(text, f"{option} {name}")[0]
     return found
-
-
-def _read_params_file(file: Path) -> dict[str, Json]:
-    return read_mapping(str(file), f"--params {file}", is_params=True)
 
 
 def read_mapping(

@@ -174,14 +174,14 @@ class ParameterSweep:
     run: RunRequest
     owner: str = field(default_factory=get_default_owner)
 
-    def submit(self, *, json_wanted: bool = False) -> None:
+    def submit(self, *, as_json: bool = False) -> None:
         """Validate all rows, then submit their runs.
 
         Raises:
             InvalidRequestError: If any row is invalid. In that case, nothing is submitted.
         """
         rows, batch_size = self._validate_rows()
-        summary = _SweepSummary(json_wanted=json_wanted)
+        summary = _SweepSummary(as_json=as_json)
         progress = _ProgressReporter(f"submitted {{:,}} of {rows:,} rows")
         try:
             with Client(on_busy=OverloadReporter()) as client:
@@ -264,20 +264,20 @@ class _ProgressReporter:
 class _SweepSummary:
     """Reports the submitted runs, either as final counts or as a JSON list that is streamed while it grows."""
 
-    json_wanted: bool
+    as_json: bool
     runs: int = 0
     new: int = 0
 
     def add(self, runs: list[Run]) -> None:
         for run in runs:
-            if self.json_wanted:
+            if self.as_json:
                 text = format_json({"id": run.id, "key": run.key, "new": run.new, "note": run.note})
                 sys.stdout.write((",\n " if self.runs else "[") + text)
             self.runs += 1
             self.new += run.new
 
     def finish(self) -> None:
-        if self.json_wanted:
+        if self.as_json:
             sys.stdout.write("]\n")
             return
         known = self.runs - self.new

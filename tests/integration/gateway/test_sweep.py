@@ -34,7 +34,7 @@ async def test_each_row_creates_one_run(
     rows = ParameterSweep(DEFINITION, file, RunRequest(params={"day": "sunday"}, tags=["july"]), "ada")
     await asyncio.to_thread(rows.submit)
     file.write_text(f"{file.read_text()}8\n")
-    await asyncio.to_thread(rows.submit, json_wanted=True)
+    await asyncio.to_thread(rows.submit, as_json=True)
     first, _, listed = capsys.readouterr().out.partition("\n")
     assert first == "8 rows: 7 new runs and 1 already submitted (use a new --key to run them all again)."
     assert [run["new"] for run in json.loads(listed)] == [False] * 8 + [True]

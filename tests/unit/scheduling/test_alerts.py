@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.complexity import is_superlinear
+from warrener.core.control_characters import strip_control_characters
 from warrener.messages.base import decode, encode
 from warrener.messages.events import AlertMessage
 from warrener.scheduling.alerts import (
@@ -21,7 +22,6 @@ from warrener.scheduling.alerts import (
     Severity,
     get_alert_kind_info,
     redact_secrets,
-    strip_control_characters,
     to_single_line,
 )
 

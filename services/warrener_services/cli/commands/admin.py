@@ -7,6 +7,8 @@ from typing import Annotated
 
 import typer
 
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import print_json, print_line
 from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
@@ -58,9 +60,7 @@ def keys(
     as_json: JsonOption = False,
 ) -> None:
     """Generate the keys for a new installation."""
-    from warrener.core.errors import InvalidRequestError
     from warrener.messages.signing import create_keys
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     try:
         create_keys(directory)

@@ -7,8 +7,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    format_one_line,
+    print_json,
+    print_line,
+    print_list,
+    print_result,
+    print_stderr,
+    render_state,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from warrener.api.alerts import AlertDetailView, AlertView, NotificationView
@@ -53,34 +63,30 @@ def list_alerts(
 
     Example: warrener admin alerts list --severity critical --site lab
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table, render_state
-
-    with Client() as client:
+    with open_client() as client:
         found = client.list_alerts(
             open_only=open_only, kind=kind or (), severity=severity or (), site=site, owner=owner, limit=limit
         )
-    if as_json:
-        print_json(found)
-    elif not found:
-        print_line("No open alerts." if open_only else "No matching alerts.")
-    else:
-        print_table(
-            ("ID", "SEVERITY", "KIND", "SUBJECT", "SINCE", "STATE", "MESSAGE"),
-            [
-                (
-                    str(item.id),
-                    render_state(item.severity),
-                    item.kind,
-                    item.subject,
-                    format_age(item.at),
-                    _format_state(item),
-                    item.text,
-                )
-                for item in found
-            ],
-            right=("ID",),
+    rows = [
+        (
+            str(item.id),
+            render_state(item.severity),
+            item.kind,
+            item.subject,
+            format_age(item.at),
+            _format_state(item),
+            item.text,
         )
+        for item in found
+    ]
+    print_list(
+        found,
+        ("ID", "SEVERITY", "KIND", "SUBJECT", "SINCE", "STATE", "MESSAGE"),
+        rows,
+        right=("ID",),
+        empty="No open alerts." if open_only else "No matching alerts.",
+        as_json=as_json,
+    )
 
 
 def _format_state(alert: AlertView) -> str:
@@ -98,10 +104,7 @@ def show(alert_id: AlertIdArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener admin alerts show 7
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import format_age, format_one_line, print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         alert = client.get_alert(alert_id)
     if as_json:
         print_json(alert)
@@ -141,15 +144,14 @@ def ack(
     Example: warrener admin alerts ack 7 "replacing the disk"
     """
     from warrener.client.address import get_default_owner
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    with Client() as client:
+    with open_client() as client:
         alert = client.ack_alert(alert_id, by=by or get_default_owner(), note=note)
-    if as_json:
-        print_json(alert)
-        return
-    print_line(f"Alert {alert.id} acknowledged by {alert.acked_by}. A notification is still sent when it resolves.")
+    print_result(
+        alert,
+        f"Alert {alert.id} acknowledged by {alert.acked_by}. A notification is still sent when it resolves.",
+        as_json=as_json,
+    )
 
 
 @alerts.command("test")
@@ -158,10 +160,7 @@ def send_test_alert(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin alerts test
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
-
-    with Client() as client:
+    with open_client() as client:
         alert = _wait_for_delivery(client, client.send_test_alert())
     if not alert.processed:
         print_stderr(

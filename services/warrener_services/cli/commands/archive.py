@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
@@ -10,6 +12,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    print_json,
+    print_line,
+    print_result,
+    print_stderr,
+    print_table,
+)
 from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
@@ -70,7 +81,6 @@ def list_archived(*, directory: ArchiveDirOption = None, as_json: JsonOption = F
     Example: warrener admin archive list
     """
     from warrener.maintenance.archive import ArchiveReader
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     archived = ArchiveReader(_get_archive_dir(directory))
     found = dict(archived.iter_runs())
@@ -98,9 +108,6 @@ def show(
 
     Example: warrener admin archive show 1kz0c9x2m4n6p8q0
     """
-    import json
-
-    from warrener.core.errors import InvalidRequestError
     from warrener.maintenance.archive import ArchiveReader
 
     archived = ArchiveReader(_get_archive_dir(directory))
@@ -128,8 +135,6 @@ def export(
 
     Example: warrener admin archive export --workflow plots > plots.jsonl
     """
-    import json
-
     from warrener.maintenance.archive import ArchiveReader
 
     archived = ArchiveReader(_get_archive_dir(directory))
@@ -155,7 +160,6 @@ def restore(
 
     Example: warrener admin archive restore 1kz0c9x2m4n6p8q0
     """
-    from warrener.core.errors import InvalidRequestError
     from warrener.maintenance.archive import ArchiveReader
 
     if not (runs or workflow or since or until):
@@ -175,9 +179,6 @@ def import_(
 
     Example: warrener admin archive import plots.jsonl
     """
-    import sys
-
-    from warrener.core.errors import InvalidRequestError
     from warrener.maintenance.archive import group_rows_by_run, read_export
 
     if str(file) == "-" and sys.stdin is None:
@@ -198,8 +199,6 @@ def _select_runs(
     until: datetime | None,
 ) -> Iterator[tuple[str, Sequence[Mapping[str, Any]]]]:
     """Yield each matching run with its rows, reading the archive in batches."""
-    from warrener.core.errors import InvalidRequestError
-
     found = dict(archived.iter_runs())
     if missing := [run for run in runs or () if run not in found]:
         raise InvalidRequestError(
@@ -226,10 +225,8 @@ def _restore_runs(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as
 
     from warrener.config.settings import Settings
     from warrener.core.clock import SystemClock
-    from warrener.core.errors import InvalidRequestError
     from warrener.core.ids import RunId
     from warrener.db.store import open_store
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     async def restore_all() -> tuple[int, int, int]:
         settings, now = Settings.read(), SystemClock().now()
@@ -246,10 +243,11 @@ def _restore_runs(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as
         return restored, existing, rejected
 
     restored, existing, rejected = asyncio.run(restore_all())
-    if as_json:
-        print_json({"restored": restored, "existing": existing, "rejected": rejected})
-    else:
-        print_line(f"Runs restored: {restored}. Already in the database: {existing}.")
+    print_result(
+        {"restored": restored, "existing": existing, "rejected": rejected},
+        f"Runs restored: {restored}. Already in the database: {existing}.",
+        as_json=as_json,
+    )
     if rejected:
         print_stderr(f"warrener: runs rejected by the database: {rejected}")
         raise typer.Exit(1)
@@ -263,8 +261,6 @@ def _restore_run(run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime, t
 
 def _report_corruption(damages: Sequence[ArchiveDamage]) -> None:
     """If parts of the archive were unreadable, list them and exit with code 1."""
-    from warrener_services.cli.formatting.terminal import print_stderr
-
     if not damages:
         return
     print_stderr(f"warrener: skipped {len(damages)} damaged parts of the archive; everything else was read")
@@ -277,8 +273,6 @@ def _report_corruption(damages: Sequence[ArchiveDamage]) -> None:
 
 def _format_archived_age(value: object) -> str:
     """Format how long ago a timestamp from the archive was."""
-    from warrener_services.cli.formatting.terminal import format_age
-
     try:
         return format_age(_parse_datetime(str(value)))
     except ValueError:

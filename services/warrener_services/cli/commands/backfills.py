@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import confirm, print_json, print_line, print_result, print_stderr
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
+from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption, open_client
 
 if TYPE_CHECKING:
     from warrener.api.schedules import BackfillView
@@ -57,10 +56,7 @@ def create_backfill(
     as_json: JsonOption = False,
 ) -> None:
     """Run a deployed workflow for past logical times that have no run yet."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         create = partial(
             client.create_backfill,
             workflow,
@@ -80,7 +76,7 @@ def create_backfill(
             _confirm_large_backfill(create(dry_run=True))
         view = create(confirmed=True)
         if detach:
-            print_json(view) if as_json else print_line(view.id)
+            print_result(view, view.id, as_json=as_json)
         else:
             _watch_backfill(client, view, as_json=as_json)
 
@@ -93,9 +89,7 @@ def watch(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener workflows backfills watch BACKFILL
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         _watch_backfill(client, client.get_backfill(name), as_json=as_json)
 
 
@@ -105,7 +99,8 @@ def pause(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener workflows backfills pause BACKFILL
     """
-    _send_action(name, "pause", as_json=as_json)
+    with open_client() as client:
+        _print_progress(client.pause_backfill(name), as_json=as_json)
 
 
 @backfills.command()
@@ -114,7 +109,8 @@ def resume(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener workflows backfills resume BACKFILL
     """
-    _send_action(name, "resume", as_json=as_json)
+    with open_client() as client:
+        _print_progress(client.resume_backfill(name), as_json=as_json)
 
 
 @backfills.command()
@@ -123,34 +119,24 @@ def cancel(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener workflows backfills cancel BACKFILL
     """
-    _send_action(name, "cancel", as_json=as_json)
+    with open_client() as client:
+        _print_progress(client.cancel_backfill(name), as_json=as_json)
 
 
-def _send_action(name: str, action: Literal["pause", "resume", "cancel"], *, as_json: bool) -> None:
-    from warrener.client.sync_client import Client
+def _print_progress(view: BackfillView, *, as_json: bool) -> None:
     from warrener_services.cli.formatting.schedules import format_backfill_progress
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    with Client() as client:
-        send = {"pause": client.pause_backfill, "resume": client.resume_backfill, "cancel": client.cancel_backfill}
-        view = send[action](name)
-    print_json(view) if as_json else print_line(format_backfill_progress(view))
+    print_result(view, format_backfill_progress(view), as_json=as_json)
 
 
 def _print_plan(plan: BackfillView) -> None:
     from warrener_services.cli.formatting.schedules import format_local_time
-    from warrener_services.cli.formatting.terminal import print_line
 
-    runs = plan.total - plan.existing
-    print_line(
-        "\n".join(
-            [
-                *(format_local_time(logical_time, plan.zone) for logical_time in plan.times),
-                *["…"] * (runs > len(plan.times)),
-                _format_summary(plan),
-            ]
-        )
-    )
+    for logical_time in plan.times:
+        print_line(format_local_time(logical_time, plan.zone))
+    if plan.total - plan.existing > len(plan.times):
+        print_line("…")
+    print_line(_format_summary(plan))
 
 
 def _format_summary(plan: BackfillView) -> str:
@@ -164,15 +150,13 @@ def _confirm_large_backfill(plan: BackfillView) -> None:
     from warrener.api.schedules import MAX_UNCONFIRMED_RUNS
 
     if plan.total - plan.existing > MAX_UNCONFIRMED_RUNS:
-        if sys.stdin is None or not sys.stdin.isatty():
-            raise InvalidRequestError(f"{_format_summary(plan)} Add --yes to confirm.")
-        typer.confirm(f"{_format_summary(plan)} Continue?", abort=True, err=True)
+        summary = _format_summary(plan)
+        confirm(f"{summary} Continue?", without_terminal=f"{summary} Add --yes to confirm.")
 
 
 def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> None:
     from warrener.core.timezones import format_timestamp
     from warrener_services.cli.formatting.schedules import format_backfill_progress
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     last_message = ""
     try:
@@ -184,7 +168,7 @@ def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> Non
     except KeyboardInterrupt:
         print_stderr(f"The backfill continues. To stop it: warrener workflows backfills cancel {view.id}")
         raise
-    print_json(view) if as_json else print_line(format_backfill_progress(view))
+    print_result(view, format_backfill_progress(view), as_json=as_json)
     if view.existing and not (as_json or view.only_failed):
         print_stderr(
             "Logical times that already have a run were skipped; use --failed to repeat the failed ones. "

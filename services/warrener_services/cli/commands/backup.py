@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_result
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
@@ -38,15 +39,15 @@ def backup(
 
     from warrener.config.settings import Settings
     from warrener.maintenance.backup import create_backup
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     created = asyncio.run(create_backup(Settings.read(), directory.absolute()))
-    if as_json:
-        print_json({"directory": str(created.directory), "size_bytes": created.size_bytes, **created.manifest})
-        return
-    print_line(
-        f"Wrote and verified {len(created.manifest['files'])} files ({created.size_bytes / 2**20:.1f} MiB) in "
-        f"{created.directory}."
+    print_result(
+        {"directory": str(created.directory), "size_bytes": created.size_bytes, **created.manifest},
+        (
+            f"Wrote and verified {len(created.manifest['files'])} files ({created.size_bytes / 2**20:.1f} MiB) in "
+            f"{created.directory}."
+        ),
+        as_json=as_json,
     )
 
 
@@ -62,17 +63,15 @@ def restore(
 
     from warrener.config.settings import Settings
     from warrener.maintenance.backup import restore_backup, verify_backup
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     found = verify_backup(directory.absolute())
     summary = {"directory": str(found.directory), "size_bytes": found.size_bytes, "at": found.manifest["at"]}
     if check:
-        if as_json:
-            print_json(summary)
-        else:
-            print_line(
-                f"{found.directory} is intact: {found.size_bytes / 2**20:.1f} MiB, created {found.manifest['at']}."
-            )
+        print_result(
+            summary,
+            f"{found.directory} is intact: {found.size_bytes / 2**20:.1f} MiB, created {found.manifest['at']}.",
+            as_json=as_json,
+        )
         return
     settings = Settings.read()
     number = asyncio.run(restore_backup(settings, found))

@@ -6,9 +6,16 @@ from typing import Annotated
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    format_one_line,
+    print_json,
+    print_line,
+    print_list,
+    print_result,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption, ProjectOption, fetch_all_pages, print_result
+from warrener_services.cli.options import JsonOption, ProjectOption, fetch_all_pages, open_client, parse_duration_option
 
 _EPILOG = """\
 A task with [bold]cache: true[/bold] reuses the result of an identical task, or waits for one that is still running.
@@ -30,10 +37,7 @@ def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None
 
     Example: warrener data cache stats
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         totals = client.get_cache_stats(project=project)
     if as_json:
         print_json(totals)
@@ -53,22 +57,10 @@ def list_keys(*, project: ProjectOption = None, as_json: JsonOption = False) -> 
 
     Example: warrener data cache list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import (
-        format_age,
-        format_one_line,
-        print_json,
-        print_line,
-        print_table,
-    )
-
-    with Client() as client:
+    with open_client() as client:
         found = fetch_all_pages(
             lambda after: client.list_cache_entries(project=project, after=after), lambda entry: entry.key
         )
-    if as_json or not found:
-        print_json(found) if as_json else print_line("The cache is empty.")
-        return
     rows = [
         (
             entry.key[:12],
@@ -78,7 +70,7 @@ def list_keys(*, project: ProjectOption = None, as_json: JsonOption = False) -> 
         )
         for entry in found
     ]
-    print_table(("KEY", "WORKFLOW", "TASK", "CREATED"), rows)
+    print_list(found, ("KEY", "WORKFLOW", "TASK", "CREATED"), rows, empty="The cache is empty.", as_json=as_json)
 
 
 @cache.command()
@@ -98,14 +90,8 @@ def invalidate(
 
     Example: warrener data cache invalidate --workflow maps --older-than 7d
     """
-    from warrener.client.sync_client import Client
-    from warrener.scheduling.retries import parse_duration
-
-    try:
-        age_s = None if older_than is None else parse_duration(older_than).total_seconds()
-    except ValueError as error:
-        raise InvalidRequestError(f"--older-than: {error}") from None
-    with Client() as client:
+    age_s = None if older_than is None else parse_duration_option("--older-than", older_than).total_seconds()
+    with open_client() as client:
         done = client.invalidate_cache(
             project=project, key=key, workflow=workflow, older_than_s=age_s, dataset=dataset, version=version
         )

@@ -6,8 +6,9 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import format_age, format_one_line, print_list, print_result
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption, ReasonOption, print_result
+from warrener_services.cli.options import JsonOption, ReasonOption, open_client
 
 _EPILOG = """\
 A circuit breaker opens after five consecutive failures of its target. While it is open, the target's tasks wait \
@@ -31,20 +32,8 @@ def list_circuits(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin circuits list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import (
-        format_age,
-        format_one_line,
-        print_json,
-        print_line,
-        print_table,
-    )
-
-    with Client() as client:
+    with open_client() as client:
         found = client.list_circuits()
-    if as_json or not found:
-        print_json(found) if as_json else print_line("All circuits are closed.")
-        return
     rows = [
         (
             format_one_line(circuit.name),
@@ -55,7 +44,14 @@ def list_circuits(*, as_json: JsonOption = False) -> None:
         )
         for circuit in found
     ]
-    print_table(("CIRCUIT", "STATE", "FAILURES", "NEXT TRY", "REASON"), rows, right=["FAILURES"])
+    print_list(
+        found,
+        ("CIRCUIT", "STATE", "FAILURES", "NEXT TRY", "REASON"),
+        rows,
+        right=["FAILURES"],
+        empty="All circuits are closed.",
+        as_json=as_json,
+    )
 
 
 @circuits.command("open")
@@ -66,9 +62,7 @@ def open_circuit(name: _CircuitArgument, *, reason: ReasonOption = "", as_json: 
 
     Example: warrener admin circuits open target:hpc --reason maintenance
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         done = client.open_circuit(name, reason=reason)
     print_result(done, f"{name} is open until `warrener admin circuits close {name}`.", as_json=as_json)
 
@@ -79,8 +73,6 @@ def close(name: _CircuitArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener admin circuits close target:hpc
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         done = client.close_circuit(name)
     print_result(done, f"{name} is closed." if done.count else f"{name} was not open.", as_json=as_json)

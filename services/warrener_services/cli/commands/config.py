@@ -8,8 +8,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    print_json,
+    print_line,
+    print_list,
+    print_result,
+    print_table,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -63,8 +72,6 @@ def show_settings(
 
 def _print_preset(name: str, *, as_json: bool) -> None:
     from warrener.config.base import PRESETS
-    from warrener.core.errors import InvalidRequestError
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     changes = next((values for known, values in PRESETS.items() if known == name), None)
     if changes is None:
@@ -79,7 +86,6 @@ def _print_preset(name: str, *, as_json: bool) -> None:
 
 def _print_settings(settings: Settings, *, as_json: bool) -> None:
     from warrener.config.reference import SETTING_GROUPS, format_value, list_setting_names
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     sources = {name: _get_setting_source(settings, name) for name in type(settings).model_fields}
     values = {name: format_value(name, getattr(settings, name)) for name in sources}
@@ -101,9 +107,7 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     from warrener.config.base import PRESETS
     from warrener.config.dynamic import DYNAMIC_SETTINGS
     from warrener.config.reference import format_default, format_value, get_descriptions
-    from warrener.core.errors import InvalidRequestError
     from warrener.core.validation import suggest_name
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     if name not in get_descriptions():
         raise InvalidRequestError(f"there is no setting {name!r}{suggest_name(name, get_descriptions())}")
@@ -135,14 +139,12 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
 
 def _fetch_dynamic_value(name: str) -> str | None:
     """Return a setting's override, or `None` if it has none or the gateway is unavailable."""
-    from warrener.client.sync_client import Client
     from warrener.config.dynamic import DYNAMIC_SETTINGS
-    from warrener.core.errors import WarrenerError
 
     if name not in DYNAMIC_SETTINGS:
         return None
     try:
-        with Client(overload_timeout_s=0) as client:
+        with open_client(overload_timeout_s=0) as client:
             return next((item.value for item in client.list_config() if item.name == name), None)
     except WarrenerError:
         return None
@@ -170,21 +172,17 @@ def list_configured(*, as_json: JsonOption = False) -> None:
 
     Example: warrener config list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table
-
-    with Client() as client:
+    with open_client() as client:
         found = client.list_config()
-    if as_json:
-        print_json(found)
-    elif not found:
-        print_line("No overrides are set. Each service uses its own settings.")
-    else:
-        print_table(
-            ("NAME", "VALUE", "VERSION", "CHANGED"),
-            [(item.name, item.value, str(item.version), format_age(item.at)) for item in found],
-            right=("VERSION",),
-        )
+    rows = [(item.name, item.value, str(item.version), format_age(item.at)) for item in found]
+    print_list(
+        found,
+        ("NAME", "VALUE", "VERSION", "CHANGED"),
+        rows,
+        right=("VERSION",),
+        empty="No overrides are set. Each service uses its own settings.",
+        as_json=as_json,
+    )
 
 
 @config.command("set")
@@ -195,17 +193,15 @@ def set_value(
 
     Example: warrener config set log debug
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.set_config(name.lower(), value)
-    if as_json:
-        print_json(done)
-        return
-    print_line(
-        f"{done.name} is {done.value}, version {done.version}. "
-        "`warrener up` and services with a Serf agent apply it within seconds."
+    print_result(
+        done,
+        (
+            f"{done.name} is {done.value}, version {done.version}. "
+            "`warrener up` and services with a Serf agent apply it within seconds."
+        ),
+        as_json=as_json,
     )
 
 
@@ -215,12 +211,6 @@ def unset(name: SettingArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener config unset log
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.unset_config(name.lower())
-    if as_json:
-        print_json(done)
-        return
-    print_line(f"{done.name} is no longer overridden, version {done.version}.")
+    print_result(done, f"{done.name} is no longer overridden, version {done.version}.", as_json=as_json)

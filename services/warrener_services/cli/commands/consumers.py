@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    format_one_line,
+    print_list,
+    print_result,
+    print_stderr,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import CountOption, JsonOption, ProjectOption, fetch_all_pages, print_result
+from warrener_services.cli.options import (
+    CountOption,
+    JsonOption,
+    PreviewChangesOption,
+    ProjectOption,
+    fetch_all_pages,
+    open_client,
+)
 
 if TYPE_CHECKING:
-    from warrener.api.data import ConsumerAction, ConsumerType
+    from warrener.api.data import ConsumerType
 
 _TRIGGERS_EPILOG = r"""
 [bold]Declare a trigger in a deployed workflow[/bold]
@@ -67,25 +81,11 @@ class _ConsumerCommands:
 
         Example: {command} list
         """
-        from warrener.client.sync_client import Client
-        from warrener_services.cli.formatting.terminal import (
-            format_age,
-            format_one_line,
-            print_json,
-            print_line,
-            print_table,
-        )
-
-        with Client() as client:
+        with open_client() as client:
             found = fetch_all_pages(
                 lambda after: client.list_consumers(self._consumer_type, project=project, after=after),
                 lambda item: item.name,
             )
-        if as_json or not found:
-            print_json(found) if as_json else print_line(
-                f"There are no {self._consumer_type}s. See `{self._command} --help`."
-            )
-            return
         rows = [
             (
                 item.name,
@@ -95,7 +95,14 @@ class _ConsumerCommands:
             )
             for item in found
         ]
-        print_table((self._consumer_type.upper(), "LAG", "EVENTS", "STATE"), rows, right=["LAG"])
+        print_list(
+            found,
+            (self._consumer_type.upper(), "LAG", "EVENTS", "STATE"),
+            rows,
+            right=["LAG"],
+            empty=f"There are no {self._consumer_type}s. See `{self._command} --help`.",
+            as_json=as_json,
+        )
 
     def history(
         self,
@@ -113,22 +120,10 @@ class _ConsumerCommands:
 
         Example: {command} history NAME --outcome dead
         """
-        from warrener.client.sync_client import Client
-        from warrener_services.cli.formatting.terminal import (
-            format_age,
-            format_one_line,
-            print_json,
-            print_line,
-            print_table,
-        )
-
-        with Client() as client:
+        with open_client() as client:
             found = client.list_deliveries(
                 self._consumer_type, name, project=project, outcome=outcome, before=before, limit=count
             )
-        if as_json or not found:
-            print_json(found) if as_json else print_line(f"{name} has no matching events.")
-            return
         rows = [
             (
                 str(item.offset),
@@ -139,21 +134,32 @@ class _ConsumerCommands:
             )
             for item in found
         ]
-        print_table(("OFFSET", "RECEIVED", "EVENT", "OUTCOME", "RUN OR REASON"), rows, right=["OFFSET"])
+        print_list(
+            found,
+            ("OFFSET", "RECEIVED", "EVENT", "OUTCOME", "RUN OR REASON"),
+            rows,
+            right=["OFFSET"],
+            empty=f"{name} has no matching events.",
+            as_json=as_json,
+        )
 
     def pause(self, name: _ConsumerArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
         """Pause a {type}. Its events are queued until it is resumed.
 
         Example: {command} pause NAME
         """
-        self._send_action(name, "pause", None, project, "{name} is paused. New events are queued.", as_json=as_json)
+        with open_client() as client:
+            done = client.pause_consumer(self._consumer_type, name, project=project)
+        print_result(done, f"{name} is paused. New events are queued.", as_json=as_json)
 
     def resume(self, name: _ConsumerArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
         """Resume a {type} from where it was paused.
 
         Example: {command} resume NAME
         """
-        self._send_action(name, "resume", None, project, "{name} is resumed.", as_json=as_json)
+        with open_client() as client:
+            done = client.resume_consumer(self._consumer_type, name, project=project)
+        print_result(done, f"{name} is resumed.", as_json=as_json)
 
     def replay(
         self,
@@ -167,9 +173,9 @@ class _ConsumerCommands:
 
         Example: {command} replay NAME
         """
-        self._send_action(
-            name, "replay", offsets, project, "Dead letters of {name} replayed: {number:,}.", as_json=as_json
-        )
+        with open_client() as client:
+            done = client.replay_deliveries(self._consumer_type, name, offsets=offsets or (), project=project)
+        print_result(done, f"Dead letters of {name} replayed: {done.count:,}.", as_json=as_json)
 
     def discard(
         self,
@@ -183,30 +189,9 @@ class _ConsumerCommands:
 
         Example: {command} discard NAME 17
         """
-        self._send_action(
-            name, "discard", offsets, project, "Dead letters of {name} discarded: {number:,}.", as_json=as_json
-        )
-
-    def _send_action(
-        self,
-        name: str,
-        action: ConsumerAction,
-        offsets: Sequence[int] | None,
-        project: str | None,
-        message: str,
-        *,
-        as_json: JsonOption = False,
-    ) -> None:
-        from warrener.client.sync_client import Client
-
-        with Client() as client:
-            if action in ("pause", "resume"):
-                set_paused = client.pause_consumer if action == "pause" else client.resume_consumer
-                done = set_paused(self._consumer_type, name, project=project)
-            else:
-                send = client.replay_deliveries if action == "replay" else client.discard_deliveries
-                done = send(self._consumer_type, name, offsets=offsets or (), project=project)
-        print_result(done, message.format(name=name, number=done.count), as_json=as_json)
+        with open_client() as client:
+            done = client.discard_deliveries(self._consumer_type, name, offsets=offsets or (), project=project)
+        print_result(done, f"Dead letters of {name} discarded: {done.count:,}.", as_json=as_json)
 
 
 triggers = _ConsumerCommands("trigger", "warrener data triggers").create_group(
@@ -221,19 +206,17 @@ sources = _ConsumerCommands("source", "warrener events sources").create_group(
 def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A YAML file that defines sources.")],
     *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
+    dry_run: PreviewChangesOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Create or update the sources in a file. Other sources are unchanged.
 
     Example: warrener events sources apply sources.yaml
     """
-    from warrener.client.sync_client import Client
     from warrener.workflow.loader import load_config_file
     from warrener.workflow.spec.triggers import parse_sources
-    from warrener_services.cli.formatting.terminal import print_stderr
 
-    with Client() as client:
+    with open_client() as client:
         applied = client.apply_sources(load_config_file(file, parse_sources), dry_run=dry_run)
     for warning in applied.warnings:
         print_stderr(f"warning: {warning}")
@@ -247,8 +230,6 @@ def delete(name: _ConsumerArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener events sources delete granules
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         done = client.remove_source(name)
     print_result(done, f"Deleted source {name}.", as_json=as_json)

@@ -8,6 +8,16 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    format_duration,
+    format_one_line,
+    print_json,
+    print_line,
+    print_list,
+    print_result,
+    print_table,
+)
 from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import (
     CountOption,
@@ -15,6 +25,7 @@ from warrener_services.cli.options import (
     ProjectOption,
     ReasonOption,
     fetch_all_pages,
+    open_client,
 )
 
 if TYPE_CHECKING:
@@ -41,24 +52,10 @@ def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False)
 
     Example: warrener data list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import (
-        format_age,
-        format_duration,
-        print_json,
-        print_line,
-        print_table,
-    )
-
-    with Client() as client:
+    with open_client() as client:
         found = fetch_all_pages(
             lambda after: client.list_datasets(project=project, after=after), lambda item: item.dataset
         )
-    if as_json or not found:
-        print_json(found) if as_json else print_line(
-            "There are no data sets. Create one with `warrener data announce`, or with `produces:` in a task."
-        )
-        return
     rows = [
         (
             item.dataset,
@@ -68,7 +65,14 @@ def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False)
         )
         for item in found
     ]
-    print_table(("DATA SET", "VERSIONS", "NEWEST", "FRESH FOR"), rows, right=["VERSIONS"])
+    print_list(
+        found,
+        ("DATA SET", "VERSIONS", "NEWEST", "FRESH FOR"),
+        rows,
+        right=["VERSIONS"],
+        empty="There are no data sets. Create one with `warrener data announce`, or with `produces:` in a task.",
+        as_json=as_json,
+    )
 
 
 @data.command()
@@ -86,19 +90,10 @@ def show(
 
     Example: warrener data show maps/2026-03-01 --upstream
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import (
-        format_age,
-        format_one_line,
-        print_json,
-        print_line,
-        print_table,
-    )
-
     if upstream and downstream:
         raise InvalidRequestError("use either --upstream or --downstream, not both")
     lineage = "upstream" if upstream else "downstream" if downstream else None
-    with Client() as client:
+    with open_client() as client:
         view = client.get_dataset(dataset, project=project, version=version, lineage=lineage, limit=count)
     if as_json:
         print_json(view)
@@ -148,9 +143,7 @@ def announce(
 
     Example: warrener data announce sst/2026-03-01 --uri file:/data/sst-0301.nc
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         _print_version(client.announce(dataset, project=project, digest=digest, uri=uri, key=key), as_json=as_json)
 
 
@@ -171,12 +164,10 @@ def check(
 
     Example: warrener data check sst/2026-03-01 --passed range
     """
-    from warrener.client.sync_client import Client
-
     results = {"passed": passed, "warned": warned, "failed": failed}
     if not (checks := {name: result for result, names in results.items() for name in names or ()}):
         raise InvalidRequestError("specify at least one check with --passed NAME, --warned NAME or --failed NAME")
-    with Client() as client:
+    with open_client() as client:
         _print_version(client.check_dataset(dataset, checks, version=version, project=project), as_json=as_json)
 
 
@@ -195,9 +186,7 @@ def retract(
 
     Example: warrener data retract sst/2026-03-01 --reason "bad calibration"
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         _print_version(client.retract(dataset, version=version, reason=reason, project=project), as_json=as_json)
     if not as_json:
         typer.echo(f"Derived versions are not retracted. To list them: warrener data show {dataset} --downstream")
@@ -220,19 +209,13 @@ def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator
 
 
 def _format_state(view: PartitionView) -> str:
-    from warrener_services.cli.formatting.terminal import format_one_line
-
     remarks = view.reason or ", ".join(f"{name} {result}" for name, result in view.checks.items() if result != "passed")
     return format_one_line(f"{view.state} ({remarks})") if remarks else view.state
 
 
 def _format_producer(view: PartitionView) -> str:
-    from warrener_services.cli.formatting.terminal import format_one_line
-
     return format_one_line(f"{view.by.removeprefix('workflow ')} {view.run}/{view.task}" if view.run else view.by)
 
 
 def _print_version(view: PartitionView, *, as_json: bool) -> None:
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    print_json(view) if as_json else print_line(f"Version {view.version} of {view.dataset} is {_format_state(view)}.")
+    print_result(view, f"Version {view.version} of {view.dataset} is {_format_state(view)}.", as_json=as_json)

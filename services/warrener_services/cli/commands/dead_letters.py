@@ -6,8 +6,16 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    format_one_line,
+    print_json,
+    print_line,
+    print_list,
+    print_result,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, open_client
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -35,24 +43,20 @@ def list_dead_letters(
 
     Example: warrener admin dead-letters list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table
-
-    with Client() as client:
+    with open_client() as client:
         found = client.list_dead_letters(limit=limit)
-    if as_json:
-        print_json(found)
-    elif not found:
-        print_line("There are no dead letters.")
-    else:
-        print_table(
-            ("ID", "KIND", "ORIGIN", "WHEN", "REASON"),
-            [
-                (str(item.id), item.kind, f"{item.exchange} {item.routing_key}", format_age(item.at), item.reason)
-                for item in found
-            ],
-            right=("ID",),
-        )
+    rows = [
+        (str(item.id), item.kind, f"{item.exchange} {item.routing_key}", format_age(item.at), item.reason)
+        for item in found
+    ]
+    print_list(
+        found,
+        ("ID", "KIND", "ORIGIN", "WHEN", "REASON"),
+        rows,
+        right=("ID",),
+        empty="There are no dead letters.",
+        as_json=as_json,
+    )
 
 
 @dead_letters.command()
@@ -61,10 +65,7 @@ def show(message_id: DeadLetterIdArgument, *, as_json: JsonOption = False) -> No
 
     Example: warrener admin dead-letters show 7
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import format_age, format_one_line, print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         message = client.get_dead_letter(message_id)
     if as_json:
         print_json(message)
@@ -86,15 +87,13 @@ def replay(message_id: DeadLetterIdArgument, *, as_json: JsonOption = False) -> 
 
     Example: warrener admin dead-letters replay 7
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         message = client.replay_dead_letter(message_id)
-    if as_json:
-        print_json(message)
-        return
-    print_line(f"Message {message.id} was published again to {message.exchange} {message.routing_key}.")
+    print_result(
+        message,
+        f"Message {message.id} was published again to {message.exchange} {message.routing_key}.",
+        as_json=as_json,
+    )
 
 
 @dead_letters.command()
@@ -103,12 +102,6 @@ def delete(message_id: DeadLetterIdArgument, *, as_json: JsonOption = False) -> 
 
     Example: warrener admin dead-letters delete 7
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         message = client.delete_dead_letter(message_id)
-    if as_json:
-        print_json(message)
-        return
-    print_line(f"Message {message.id} was deleted.")
+    print_result(message, f"Message {message.id} was deleted.", as_json=as_json)

@@ -10,8 +10,17 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_result, print_stderr
 from warrener_services.cli.groups import command
-from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, WorkflowArgument, WorkflowProjectOption
+from warrener_services.cli.options import (
+    CodeDirOption,
+    EnvOption,
+    JsonOption,
+    PreviewChangesOption,
+    WorkflowArgument,
+    WorkflowProjectOption,
+    open_client,
+)
 
 if TYPE_CHECKING:
     from warrener.api.schedules import DeployResponse
@@ -46,16 +55,13 @@ def deploy(
     project: WorkflowProjectOption = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
+    dry_run: PreviewChangesOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Register workflows and activate their schedules and triggers."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
     definitions, package = _read_with_code(files, code_dir, env)
     problems, found = list[str](), {}
-    with Client() as client:
+    with open_client() as client:
         for file, definition in definitions.items():
             with _collect_problems(problems, f"{file}: "):
                 found[file] = client.deploy(definition.definition, project=project, owner=owner, dry_run=True)
@@ -87,12 +93,9 @@ def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = Non
 
     Example: warrener workflows undeploy nightly
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         view = client.undeploy(workflow, project=project)
-    print_json(view) if as_json else print_line(f"{workflow} is no longer deployed.")
+    print_result(view, f"{workflow} is no longer deployed.", as_json=as_json)
 
 
 def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> str:
@@ -148,8 +151,6 @@ def _collect_problems(problems: list[str], prefix: str = "") -> Iterator[None]:
 
 
 def _print_changes(view: DeployResponse) -> None:
-    from warrener_services.cli.formatting.terminal import print_line, print_stderr
-
     for line in view.changes:
         print_line(line)
     for warning in view.warnings:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.errors import UnavailableError
+from warrener_services.cli.formatting.terminal import print_json, print_line
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
@@ -34,9 +38,7 @@ def discover(
     import asyncio
 
     from warrener.config.settings import Settings
-    from warrener.core.errors import UnavailableError
     from warrener.runtime.logs import configure_logs
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     configure_logs("warning")
     try:
@@ -58,8 +60,6 @@ def discover(
 async def _discover(settings: Settings, member: str | None) -> InstallationAddresses:
     import asyncio
     import tempfile
-    from contextlib import AsyncExitStack
-    from pathlib import Path
 
     from warrener.membership.discovery import discover_installation
     from warrener.membership.factory import open_membership

@@ -6,8 +6,9 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import print_list, print_result
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, fetch_all_pages, open_client
 
 _EPILOG = r"""
 [bold]Request emails in a workflow[/bold]
@@ -27,22 +28,11 @@ def list_addresses(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin emails list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
-
-    with Client() as client:
-        found = client.list_email_addresses()
-        while found and (more := client.list_email_addresses(after=found[-1].owner)):
-            found += more
-    if as_json:
-        print_json(found)
-    elif found:
-        rows = [
-            (mailbox.owner, mailbox.address or "", mailbox.pending_address or "", mailbox.outcome) for mailbox in found
-        ]
-        print_table(("OWNER", "ADDRESS", "PENDING ADDRESS", "CODE DELIVERY"), rows)
-    else:
-        print_line("No email addresses are registered. To add one: warrener admin emails set ADDRESS --owner NAME")
+    with open_client() as client:
+        found = fetch_all_pages(lambda after: client.list_email_addresses(after=after), lambda item: item.owner)
+    rows = [(item.owner, item.address or "", item.pending_address or "", item.outcome) for item in found]
+    empty = "No email addresses are registered. To add one: warrener admin emails set ADDRESS --owner NAME"
+    print_list(found, ("OWNER", "ADDRESS", "PENDING ADDRESS", "CODE DELIVERY"), rows, empty=empty, as_json=as_json)
 
 
 @emails.command("set")
@@ -58,16 +48,13 @@ def set_address(
 
     Example: warrener admin emails set ada@example.org --owner ada
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         view = client.set_email_address(address, owner=owner)
     message = (
         f"Sending a code for `warrener admin emails confirm` to {address}. "
         "`warrener admin emails list` shows the delivery status."
     )
-    print_json(view) if as_json else print_line(message)
+    print_result(view, message, as_json=as_json)
 
 
 @emails.command()
@@ -80,14 +67,9 @@ def confirm(
 
     Example: warrener admin emails confirm CODE
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         view = client.confirm_email_address(code)
-    print_json(view) if as_json else print_line(
-        f"Emails about the runs of {view.owner} are now sent to {view.address}."
-    )
+    print_result(view, f"Emails about the runs of {view.owner} are now sent to {view.address}.", as_json=as_json)
 
 
 @emails.command()
@@ -98,9 +80,6 @@ def delete(
 
     Example: warrener admin emails delete ada
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         view = client.remove_email_address(owner)
-    print_json(view) if as_json else print_line(f"Deleted the email address of {owner}.")
+    print_result(view, f"Deleted the email address of {owner}.", as_json=as_json)

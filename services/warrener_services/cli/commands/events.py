@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,8 +11,9 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import print_result
 from warrener_services.cli.groups import command, create_group
-from warrener_services.cli.options import JsonOption, ProjectOption, parse_json_argument, print_result
+from warrener_services.cli.options import JsonOption, ProjectOption, open_client, parse_json_argument
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -62,9 +64,7 @@ def signal(
 
     Tasks that start waiting later also receive the event if it is within their lookback period.
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         stored = client.signal(name, parse_json_argument(event, "the event"), key=key, project=project)
     print_result(stored, f"Stored the event {name} at offset {stored.offsets[0]}.", as_json=as_json)
 
@@ -79,11 +79,9 @@ def ingest(
     as_json: JsonOption = False,
 ) -> None:
     """Send events to a source, which filters and maps them."""
-    from warrener.client.sync_client import Client
-
     stored = 0
     try:
-        with Client() as client:
+        with open_client() as client:
             for batch in _split_into_batches(iter(events) if events else _read_stdin_lines()):
                 stored += len(client.ingest(source, batch).offsets)
     finally:
@@ -122,8 +120,6 @@ def defer() -> None:
 
     The task stays open until an external system completes it with the token.
     """
-    import os
-
     token, output = os.environ.get("WARRENER_DEFER_TOKEN"), os.environ.get("WARRENER_OUTPUT")
     if not token or not output:
         raise InvalidRequestError(
@@ -142,12 +138,10 @@ def complete(
     as_json: JsonOption = False,
 ) -> None:
     """Complete a deferred task with its callback token."""
-    from warrener.client.sync_client import Client
-
     if "/" in token:
         raise InvalidRequestError(
             "expected a token, not a task name; the task's job gets the token from `warrener tasks defer`"
         )
-    with Client() as client:
+    with open_client() as client:
         response = client.complete(token, parse_json_argument(output, "--output"), error=error)
     print_result(response, _CALLBACK_MESSAGES[response.result], as_json=as_json)

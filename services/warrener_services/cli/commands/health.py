@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.errors import InvalidRequestError, UnavailableError
+from warrener_services.cli.formatting.terminal import format_duration, now, print_json, print_table, render_state
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
@@ -39,12 +41,9 @@ def health(
     as_json: JsonOption = False,
 ) -> None:
     """Show the health of the services on this host."""
-    from warrener_services.cli.formatting.terminal import print_json
-
     results = [(endpoint, _fetch_health(endpoint, live=live)) for endpoint in _list_endpoints(address)]
     if not results:
         from warrener.config.settings import Settings
-        from warrener.core.errors import UnavailableError
 
         raise UnavailableError(
             f"no health socket found in {Settings.read().health_dir}; start a service, or specify its endpoint"
@@ -60,7 +59,6 @@ def health(
 def _list_endpoints(address: str | None) -> list[str]:
     """Return the given endpoint, or the one in the settings, or else all sockets in the health directory."""
     from warrener.config.settings import Settings
-    from warrener.core.errors import InvalidRequestError
 
     settings = Settings.read()
     configured = address or settings.health
@@ -108,8 +106,6 @@ def _is_healthy(found: HealthReport | str) -> bool:
 
 
 def _print_health(results: Sequence[tuple[str, HealthReport | str]]) -> None:
-    from warrener_services.cli.formatting.terminal import print_table, render_state
-
     rows: list[tuple[str | Text, ...]] = []
     for endpoint, found in results:
         if isinstance(found, str):
@@ -121,8 +117,6 @@ def _print_health(results: Sequence[tuple[str, HealthReport | str]]) -> None:
 
 
 def _format_health_row(report: HealthReport) -> tuple[str | Text, ...]:
-    from warrener_services.cli.formatting.terminal import format_duration, now, render_state
-
     errors = "; ".join(
         f"{name}: {dependency.error}" for name, dependency in report.dependencies.items() if dependency.error
     )

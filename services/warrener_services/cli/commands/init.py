@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
@@ -37,8 +38,6 @@ def init(
     as_json: JsonOption = False,
 ) -> None:
     """Create a starter workflow from a template."""
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
-
     if template is None:
         if as_json:
             print_json([{"template": name, "description": description} for name, description in TEMPLATES.items()])

@@ -8,9 +8,22 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    print_json,
+    print_line,
+    print_result,
+    print_stderr,
+    print_table,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
+from warrener_services.cli.options import (
+    UNVERIFIED_OWNER_NOTE,
+    JsonOption,
+    PublicReasonOption,
+    open_client,
+    parse_duration_option,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,10 +53,7 @@ def list_limits(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin limits list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
-
-    with Client() as client:
+    with open_client() as client:
         found = client.list_limits()
     if as_json:
         print_json(found)
@@ -77,17 +87,14 @@ def set_limit(
     *,
     rate: Annotated[str | None, typer.Option(help="The maximum rate of task starts, e.g. 100/1m.")] = None,
     burst: Annotated[int | None, typer.Option(min=1, help="The burst size. Default: one second of the rate.")] = None,
-    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
+    reason: PublicReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
     """Create or change a limit. Lowering it does not stop running tasks.
 
     Example: warrener admin limits set licence 5
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.set_limit(name, maximum, rate=rate, burst=burst, reason=reason)
     if as_json:
         print_json(done)
@@ -106,7 +113,7 @@ def hold_limit(
     *,
     duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to hold it, e.g. 2h.")],
     units: Annotated[int, typer.Option(min=1, help="The number of units to hold.")] = 1,
-    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
+    reason: PublicReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
     """Reserve part of a limit for work outside Warrener.
@@ -115,15 +122,8 @@ def hold_limit(
 
     Example: warrener admin limits hold tape --for 2h
     """
-    from warrener.client.sync_client import Client
-    from warrener.scheduling.retries import parse_duration
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
-
-    try:
-        seconds = parse_duration(duration).total_seconds()
-    except ValueError as error:
-        raise InvalidRequestError(f"--for: {error}") from None
-    with Client() as client:
+    seconds = parse_duration_option("--for", duration).total_seconds()
+    with open_client() as client:
         held = client.hold_limit(name, _PENDING_HOLD_S, units=units, reason=reason)
         for poll_count in itertools.count():
             if (
@@ -135,7 +135,7 @@ def hold_limit(
                 print_stderr(f"waiting for tasks to finish; `warrener admin limits show {name}` lists them")
             time.sleep(_POLL_INTERVAL_S)
             held = client.hold_limit(name, _PENDING_HOLD_S, units=units, reason=reason, hold=held.id)
-    print_json(held) if as_json else print_line(held.id)
+    print_result(held, held.id, as_json=as_json)
     print_stderr(
         f"You hold {units} of {name} for {duration}. To release it early: "
         f"warrener admin limits release {name} {held.id}"
@@ -153,12 +153,9 @@ def release_limit(
 
     Example: warrener admin limits release tape HOLD
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.release_limit(name, hold)
-    print_json(done) if as_json else print_line(f"Released {done.units} of {name}.")
+    print_result(done, f"Released {done.units} of {name}.", as_json=as_json)
 
 
 @limits.command("show")
@@ -167,10 +164,7 @@ def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener admin limits show licence
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         found = client.get_limit(name)
     if as_json:
         print_json(found)
@@ -193,10 +187,7 @@ def delete_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener admin limits delete licence
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.remove_limit(name)
     if as_json:
         print_json(done)
@@ -212,8 +203,6 @@ def _format_maximum(maximum: int | None) -> str:
 
 
 def _print_tasks(heading: str, tasks: Sequence[LimitTaskView]) -> None:
-    from warrener_services.cli.formatting.terminal import format_age, print_table
-
     if tasks:
         rows = [(str(n), f"{item.run}/{item.task}", format_age(item.since)) for n, item in enumerate(tasks, 1)]
         print_table(("#", heading, "SINCE"), rows, right=("#",))

@@ -8,8 +8,16 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    print_json,
+    print_line,
+    print_result,
+    print_stderr,
+    print_table,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
+from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption, PreviewChangesOption, open_client
 
 if TYPE_CHECKING:
     from warrener.api.admin import SchedulingPolicyView
@@ -39,10 +47,7 @@ def overview(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin policy status
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json
-
-    with Client() as client:
+    with open_client() as client:
         found = client.get_scheduling_policy()
     print_json(found) if as_json else _print_policy(found)
 
@@ -51,20 +56,19 @@ def overview(*, as_json: JsonOption = False) -> None:
 def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The policy file (YAML).")],
     *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
+    dry_run: PreviewChangesOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Validate a policy file and replace the current policy with it.
 
     Example: warrener admin policy apply policy.yaml --dry-run
     """
-    from warrener.client.sync_client import Client
     from warrener.workflow.loader import load_config_file
     from warrener.workflow.scheduling_policy import parse_scheduling_policy
     from warrener_services.cli.admin_files import apply_admin_file
 
     desired = load_config_file(file, parse_scheduling_policy)
-    with Client() as client:
+    with open_client() as client:
         apply_admin_file(
             desired,
             client.get_scheduling_policy(),
@@ -81,18 +85,14 @@ def show(*, as_json: JsonOption = False) -> None:
     """
     import yaml
 
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         file = client.get_scheduling_policy().file
-    print_json(file) if as_json else print_line(yaml.safe_dump(file, sort_keys=False).rstrip())
+    print_result(file, yaml.safe_dump(file, sort_keys=False).rstrip(), as_json=as_json)
 
 
 def _print_policy(found: SchedulingPolicyView) -> None:
     from warrener.workflow.scheduling_policy import parse_scheduling_policy
     from warrener_services.cli.commands.workers import format_drain_period
-    from warrener_services.cli.formatting.terminal import format_age, print_line, print_stderr, print_table
 
     policy = parse_scheduling_policy(found.file)
     headings = ("CLASS", "PRIORITY", "MAX PRIORITY", "START TIMEOUT", "RETRIES", "RESERVED", "ALLOWED")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import json
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -9,15 +11,30 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.formatting.terminal import (
+    OverloadReporter,
+    format_duration,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
+)
 from warrener_services.cli.groups import command
-from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption
+from warrener_services.cli.options import (
+    CodeDirOption,
+    EnvOption,
+    JsonOption,
+    KeyOption,
+    ParamOption,
+    WatchOption,
+    open_client,
+)
 
 if TYPE_CHECKING:
+    from warrener.api.admin import PlannedTaskView, PlanView
     from warrener.core.json_utils import Json
     from warrener.workflow.planning.definition import WorkflowDefinition
-if TYPE_CHECKING:
-    from warrener.api.admin import PlannedTaskView, PlanView
 
 
 _EPILOG = r"""
@@ -38,9 +55,6 @@ _EPILOG = r"""
 With --watch, the exit code is 0 if the run succeeds and 1 otherwise. Ctrl-C stops watching but does not cancel the run.
 """
 
-ParamOption = Annotated[
-    list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter. Repeatable.")
-]
 ParamsFileOption = Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML file of parameters.")]
 OwnerOption = Annotated[str | None, typer.Option(help="The owner of the run. Default: your user name.")]
 RunProjectOption = Annotated[str | None, typer.Option(help="The run's project, for fair shares and dedicated workers.")]
@@ -72,7 +86,7 @@ def submit(
     param_file: _SweepFileOption = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,
-    key: Annotated[str | None, typer.Option(help="Idempotency key: repeating it returns the same run.")] = None,
+    key: KeyOption = None,
     owner: OwnerOption = None,
     priority: PriorityOption = None,
     task_class: ClassOption = None,
@@ -90,7 +104,7 @@ def submit(
         str | None,
         typer.Option(metavar="FILE", help="Skip the completed tasks in this file from `warrener rerun --rescue-to`."),
     ] = None,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
+    watch: WatchOption = False,
     rescue_to: _RescueToOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -115,8 +129,6 @@ def submit(
         "logical_time": moment,
         "tags": tag or (),
         "note": note,
-    }
-    options |= {
         "task_class": task_class,
         "project": project,
         "strict": strict,
@@ -140,7 +152,7 @@ def submit(
     from warrener_services.cli.sweep import ParameterSweep
 
     ParameterSweep(definition, param_file, build_run_request(values, **options), owner or get_default_owner()).submit(
-        json_wanted=as_json
+        as_json=as_json
     )
 
 
@@ -158,12 +170,10 @@ def submit_definition(
     If a watched run does not succeed, a rescue file is written to `rescue_to`. The remaining `options` are passed to
     `Client.submit`.
     """
-    from warrener.client.sync_client import Client
     from warrener_services.cli.commands.run_control import write_rescue_file
     from warrener_services.cli.formatting.live_view import EXIT_RUN_FAILED, watch_run
-    from warrener_services.cli.formatting.terminal import OverloadReporter, print_json, print_line, print_stderr
 
-    with Client(on_busy=OverloadReporter()) as client:
+    with open_client(on_busy=OverloadReporter()) as client:
         run = client.submit(definition.definition, values, **options)
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")
@@ -208,13 +218,11 @@ def plan(
 ) -> None:
     """Estimate where and when a workflow's tasks would run, without submitting."""
     from warrener.client.endpoints.code_packages import SubmitAttachments
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json
     from warrener_services.cli.parsing import read_definition, read_params
 
     definition = read_definition(file, attachments=SubmitAttachments(env=env))
     values = read_params(definition, param or [], params)
-    with Client() as client:
+    with open_client() as client:
         found = client.plan(
             definition.definition, values, owner=owner, project=project, task_class=task_class, priority=priority
         )
@@ -222,8 +230,6 @@ def plan(
 
 
 def _print_plan(found: PlanView) -> None:
-    from warrener_services.cli.formatting.terminal import print_line, print_table
-
     numbers = ("PRIORITY", "TRIES", "START", "END")
     print_table(("TASK", "CLASS", *numbers, "LIMITS", "BEST WORKER"), map(_format_plan_row, found.tasks), right=numbers)
     print_line(f"… and {found.omitted:,} more tasks\n" if found.omitted else "")
@@ -238,8 +244,6 @@ def _print_plan(found: PlanView) -> None:
 
 
 def _format_plan_row(task: PlannedTaskView) -> tuple[str, ...]:
-    from warrener_services.cli.formatting.terminal import format_duration
-
     times = (
         "unknown" if seconds is None else format_duration(seconds) if seconds else "now"
         for seconds in (task.start_s, task.end_s)
@@ -270,21 +274,15 @@ def validate(
 
     Every problem is reported with its line. If the gateway is reachable, targets and limits are checked too.
     """
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
-
     if schema:
-        import json
-
         from warrener.workflow.spec.json_schema import build_json_schema
 
         print_line(json.dumps(build_json_schema(), indent=2))
         return
     if file is None:
         raise typer.BadParameter("specify a workflow FILE, or --schema")
-    import gc
 
     from warrener.client.endpoints.code_packages import SubmitAttachments
-    from warrener.core.errors import InvalidWorkflowError
     from warrener.workflow.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
     from warrener_services.cli.parsing import read_definition
     from warrener_services.cli.remote_validation import find_unknown_references

@@ -6,8 +6,9 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_line, print_list, print_result
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption, ProjectOption, print_result
+from warrener_services.cli.options import JsonOption, ProjectOption, open_client
 
 _EPILOG = """\
 A subscription stores matching events in order for one day. Events that match no subscription are not stored.
@@ -28,16 +29,8 @@ def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = F
 
     Example: warrener events subscriptions list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import format_one_line, print_json, print_line, print_table
-
-    with Client() as client:
+    with open_client() as client:
         found = client.list_subscriptions(project=project)
-    if as_json or not found:
-        print_json(found) if as_json else print_line(
-            "There are no subscriptions. To create one: warrener events subscriptions set NAME"
-        )
-        return
     rows = [
         (
             subscription.name,
@@ -47,7 +40,13 @@ def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = F
         )
         for subscription in found
     ]
-    print_table(("SUBSCRIPTION", "EVENTS", "PUSHED TO", "ERROR"), rows)
+    print_list(
+        found,
+        ("SUBSCRIPTION", "EVENTS", "PUSHED TO", "ERROR"),
+        rows,
+        empty="There are no subscriptions. To create one: warrener events subscriptions set NAME",
+        as_json=as_json,
+    )
 
 
 @subscriptions.command("set")
@@ -69,10 +68,8 @@ def set_subscription(
 
     Example: warrener events subscriptions set ops --state failed --webhook URL
     """
-    from warrener.client.sync_client import Client
-
     lists = {"topics": topic, "workflows": workflow, "owners": owner, "states": state, "datasets": dataset}
-    with Client() as client:
+    with open_client() as client:
         done = client.subscribe(
             name,
             project=project,
@@ -94,9 +91,7 @@ def delete(name: _SubscriptionArgument, *, project: ProjectOption = None, as_jso
 
     Example: warrener events subscriptions delete portal
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
+    with open_client() as client:
         done = client.unsubscribe(name, project=project)
     print_result(done, f"Deleted subscription {name}.", as_json=as_json)
 
@@ -113,12 +108,8 @@ def read_events(
 
     Example: warrener events subscriptions read portal --follow
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import format_json as json_line
-    from warrener_services.cli.formatting.terminal import print_line
-
-    with Client() as client:
+    with open_client() as client:
         while (page := client.poll_events(name, after=after, wait_s=10 * follow, project=project)).events or follow:
             after = page.offset
             for event in page.events:
-                print_line(json_line(event))
+                print_line(format_json(event))

@@ -6,8 +6,9 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_stderr, print_table
 from warrener_services.cli.groups import command, create_group
-from warrener_services.cli.options import JsonOption, RunArgument, TaskArgument, require_run_and_task
+from warrener_services.cli.options import JsonOption, RunArgument, TaskArgument, open_client, require_run_and_task
 
 _TASKS_EPILOG = """
 [bold]Examples[/bold]
@@ -47,11 +48,9 @@ def list_tasks(
     as_json: JsonOption = False,
 ) -> None:
     """List the tasks of a run, one page at a time."""
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.runs import print_tasks
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
-    with Client() as client:
+    with open_client() as client:
         page = client.list_tasks(run, group=group or "", state=state or (), after=after, since=since, limit=limit)
     if as_json:
         print_json(page)
@@ -67,11 +66,9 @@ def list_tasks(
 @tasks.command(epilog=_SUMMARY_EPILOG)
 def summary(run: RunArgument, *, as_json: JsonOption = False) -> None:
     """Count the tasks of a run by group and state."""
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.runs import format_state_counts
-    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table
 
-    with Client() as client:
+    with open_client() as client:
         page = client.list_groups(run)
     if as_json:
         print_json(page)
@@ -124,14 +121,13 @@ def logs(
     as_json: JsonOption = False,
 ) -> None:
     """Show the log of a task."""
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.logs import print_full_log, print_logs
 
     run, task = require_run_and_task(run, task)
 
     both = stdout == stderr
     streams = [name for name, wanted in (("stdout", stdout or both), ("stderr", stderr or both)) if wanted]
-    with Client() as client:
+    with open_client() as client:
         try:
             if full:
                 print_full_log(client, run, task, streams=streams, attempt=attempt, as_json=as_json)

@@ -2,20 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener_services.cli.commands.submit import ParamOption
+from warrener_services.cli.formatting.terminal import now, print_json, print_line, print_result, print_stderr
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
+from warrener_services.cli.options import (
+    JsonOption,
+    KeyOption,
+    ParamOption,
+    PublicReasonOption,
+    WatchOption,
+    WorkflowArgument,
+    WorkflowProjectOption,
+    fetch_all_pages,
+    open_client,
+)
 
 if TYPE_CHECKING:
     from datetime import datetime
 
+    from warrener.api.schedules import ScheduleView
     from warrener.scheduling.timetables.schedule import Schedule
 
 
@@ -53,18 +64,14 @@ def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption
 
     Example: warrener workflows list
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.schedules import print_schedules
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
-        found = client.list_schedules(project=project)
-        while found and (more := client.list_schedules(project=project, after=found[-1].workflow)):
-            found += more
-    if as_json:
-        print_json(found)
+    with open_client() as client:
+        found = fetch_all_pages(
+            lambda after: client.list_schedules(project=project, after=after), lambda item: item.workflow
+        )
+    if found or as_json:
+        _print_schedules(found, as_json=as_json)
     else:
-        print_schedules(found) if found else print_line("No workflow is deployed. `warrener deploy FILE` deploys one.")
+        print_line("No workflow is deployed. `warrener deploy FILE` deploys one.")
 
 
 @workflows.command()
@@ -73,11 +80,9 @@ def show(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, a
 
     Example: warrener workflows show nightly
     """
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import print_schedule
-    from warrener_services.cli.formatting.terminal import print_json
 
-    with Client() as client:
+    with open_client() as client:
         view = client.get_schedule(workflow, project=project)
     print_json(view) if as_json else print_schedule(view)
 
@@ -94,11 +99,9 @@ def next_occurrences(
 
     Example: warrener workflows schedules next nightly -n 10
     """
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import describe_next_occurrence, print_upcoming
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    with Client() as client:
+    with open_client() as client:
         view = client.get_schedule(workflow, project=project, count=count)
     if as_json:
         print_json(view.next)
@@ -121,12 +124,10 @@ def history(
 
     Example: warrener workflows schedules history nightly
     """
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import print_history
-    from warrener_services.cli.formatting.terminal import print_json
     from warrener_services.cli.parsing import parse_datetime
 
-    with Client() as client:
+    with open_client() as client:
         page = client.list_occurrences(
             workflow, project=project, before=parse_datetime(before) if before else None, limit=count
         )
@@ -138,7 +139,7 @@ def pause(
     workflow: WorkflowArgument,
     *,
     label: _LabelOption = False,
-    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
+    reason: PublicReasonOption = "",
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -146,16 +147,14 @@ def pause(
 
     Example: warrener workflows schedules pause nightly
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
     if label:
-        _send_label_action(workflow, "pause", project, reason, as_json=as_json)
+        with open_client() as client:
+            _print_schedules(client.pause_schedules(workflow, project=project, reason=reason), as_json=as_json)
         return
-    with Client() as client:
+    with open_client() as client:
         view = client.pause_schedule(workflow, project=project, reason=reason)
-    print_json(view) if as_json else print_line(
-        f"{workflow} starts no runs until `warrener workflows schedules resume {workflow}`."
+    print_result(
+        view, f"{workflow} starts no runs until `warrener workflows schedules resume {workflow}`.", as_json=as_json
     )
 
 
@@ -173,16 +172,15 @@ def resume(
 
     Example: warrener workflows schedules resume nightly
     """
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     if label:
-        _send_label_action(workflow, "resume", project, "", as_json=as_json)
+        with open_client() as client:
+            _print_schedules(client.resume_schedules(workflow, project=project), as_json=as_json)
         return
-    with Client() as client:
+    with open_client() as client:
         view = client.resume_schedule(workflow, project=project)
-    print_json(view) if as_json else print_line(f"{workflow} is not paused. {describe_next_occurrence(view)}")
+    print_result(view, f"{workflow} is not paused. {describe_next_occurrence(view)}", as_json=as_json)
 
 
 @workflows.command()
@@ -190,8 +188,8 @@ def trigger(
     workflow: WorkflowArgument,
     *,
     param: ParamOption = None,
-    key: Annotated[str | None, typer.Option(help="Idempotency key: repeating it returns the same run.")] = None,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
+    key: KeyOption = None,
+    watch: WatchOption = False,
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -201,14 +199,12 @@ def trigger(
 
     Example: warrener workflows trigger nightly --watch
     """
-    from warrener.client.sync_client import Client
     from warrener.core.json_utils import dump_json
     from warrener.workflow.planning.definition import WorkflowDefinition
     from warrener_services.cli.formatting.live_view import watch_run
-    from warrener_services.cli.formatting.terminal import print_json, print_line
     from warrener_services.cli.parsing import read_params
 
-    with Client() as client:
+    with open_client() as client:
         definition = client.get_schedule(workflow, project=project).definition if param else None
         values = (
             read_params(WorkflowDefinition.load_stored(dump_json(definition)), param, None)
@@ -218,23 +214,12 @@ def trigger(
         run = client.trigger(workflow, values, project=project, key=key)
         if watch:
             raise typer.Exit(watch_run(client, run.id, as_json=as_json))
-    print_json(run) if as_json else print_line(
-        run.id + " (this key was used before: it is the same run)" * (not run.new)
-    )
+    print_result(run, run.id + " (this key was used before: it is the same run)" * (not run.new), as_json=as_json)
 
 
-def _send_label_action(
-    label: str, action: Literal["pause", "resume"], project: str | None, reason: str, *, as_json: bool
-) -> None:
-    from warrener.client.sync_client import Client
+def _print_schedules(found: Sequence[ScheduleView], *, as_json: bool) -> None:
     from warrener_services.cli.formatting.schedules import print_schedules
-    from warrener_services.cli.formatting.terminal import print_json
 
-    with Client() as client:
-        if action == "pause":
-            found = client.pause_schedules(label, project=project, reason=reason)
-        else:
-            found = client.resume_schedules(label, project=project)
     print_json(found) if as_json else print_schedules(found)
 
 
@@ -278,7 +263,6 @@ def preview(
     """Show when a schedule would fire. This needs no server."""
     from warrener.core.timezones import format_timestamp
     from warrener_services.cli.formatting.schedules import format_local_time
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     options = {"cron": cron or None, "every": every, "anchor": anchor, "zone": zone, "days": days}
     given = {name: value for name, value in options.items() if value is not None}
@@ -290,16 +274,17 @@ def preview(
     )
     for warning in schedule.warnings:
         print_stderr(f"warning: {warning}")
-    if as_json:
-        print_json({"occurrences": [format_timestamp(logical_time) for logical_time in times]})
-    else:
-        print_line(
+    print_result(
+        {"occurrences": [format_timestamp(logical_time) for logical_time in times]},
+        (
             "\n".join(
                 f"{format_timestamp(logical_time)}  {format_local_time(logical_time, schedule.zone.key)}"
                 for logical_time in times
             )
             or "The schedule does not fire in this period."
-        )
+        ),
+        as_json=as_json,
+    )
 
 
 def _read_schedule_file(file: str) -> Schedule:
@@ -327,7 +312,6 @@ def _list_preview_times(schedule: Schedule, start: str | None, end: str | None, 
     from warrener.core.field_types import MAX_DATETIME
     from warrener.core.timezones import parse_datetime
     from warrener.scheduling.timetables.schedule import EPSILON
-    from warrener_services.cli.formatting.terminal import now
 
     try:
         begins_at = now() if start is None else parse_datetime(start, schedule.zone)

@@ -15,11 +15,12 @@ from typing import Any, TypeVar
 
 from rich.table import Table
 from rich.text import Text
+from warrener.core.control_characters import strip_control_characters
 
 from warrener.config.settings import Settings
 from warrener.core.errors import WarrenerError
 from warrener.core.findings import CheckStatus, Finding, fault
-from warrener.scheduling.alerts import redact_secrets, strip_control_characters, to_single_line
+from warrener.scheduling.alerts import redact_secrets, to_single_line
 from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import backends, host, membership, services, targets
 from warrener_services.cli.doctor.host import DoctorCheck

@@ -11,12 +11,12 @@ from rich.text import Text
 
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import DependencyView, MapItemsView, TaskDetailView, TaskGroupView, TaskView
+from warrener.core.control_characters import strip_control_characters
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState
 from warrener.messages.usage import ProgressSnapshot, ResourceUsage
-from warrener.scheduling.alerts import strip_control_characters
 from warrener.scheduling.joins import ON_EACH, ON_SUCCEEDED
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphLine, draw_graph
 from warrener_services.cli.formatting.terminal import (

@@ -1,6 +1,7 @@
 """Helpers for printing text, tables, JSON and times.
 
-Control characters are removed from the output, so that text from a task cannot manipulate the terminal.
+Control characters are removed from the output, so that text from a task cannot manipulate the terminal. Every
+command imports this module, so it imports Rich only when it draws something.
 """
 
 from __future__ import annotations
@@ -10,14 +11,20 @@ import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
-from pydantic import BaseModel
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
+import typer
 
-from warrener.core.errors import OverloadedError
-from warrener.scheduling.alerts import strip_control_characters
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.errors import InvalidRequestError, OverloadedError
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
+
+    JsonObject = BaseModel | Mapping[str, object]
 
 _UNBOUNDED_WIDTH = 1_000_000
 """The width used for pipes and files, where lines are never wrapped or truncated."""
@@ -99,6 +106,8 @@ def is_wide_terminal() -> bool:
 
 def create_console() -> Console:
     """Create a console with the width of the terminal or `COLUMNS`, or otherwise with unlimited width."""
+    from rich.console import Console
+
     width = None if is_width_limited() else _UNBOUNDED_WIDTH
     return Console(width=width, highlight=False, markup=False, emoji=False, soft_wrap=False)
 
@@ -113,23 +122,60 @@ def print_stderr(text: str) -> None:
     print(strip_control_characters(text), file=sys.stderr)  # noqa: T201
 
 
-def print_json(value: BaseModel | Mapping[str, object] | Sequence[BaseModel | Mapping[str, object]]) -> None:
+def print_json(value: JsonObject | Sequence[JsonObject]) -> None:
     """Print an object as indented JSON, or a list as JSON with one item per line."""
-    if isinstance(value, (BaseModel, Mapping)):
-        print(format_json(value, indent=2))  # noqa: T201
-    else:
+    if isinstance(value, Sequence):
         print("[" + ",\n ".join(format_json(item) for item in value) + "]")  # noqa: T201
+    else:
+        print(format_json(value, indent=2))  # noqa: T201
 
 
-def format_json(value: BaseModel | Mapping[str, object], *, indent: int | None = None) -> str:
+def print_result(result: JsonObject | Sequence[JsonObject], message: str, *, as_json: bool) -> None:
+    """Print `result` as JSON if `as_json` is set, and otherwise print `message`."""
+    if as_json:
+        print_json(result)
+    else:
+        print_line(message)
+
+
+def print_list(
+    items: Sequence[JsonObject],
+    headings: Sequence[str],
+    rows: Iterable[Sequence[str | Text]],
+    *,
+    right: Iterable[str] = (),
+    empty: str,
+    as_json: bool,
+) -> None:
+    """Print the result of a list command: `items` as JSON, or else their table, or `empty` if there are none."""
+    if as_json or not items:
+        print_result(items, empty, as_json=as_json)
+    else:
+        print_table(headings, rows, right=right)
+
+
+def confirm(question: str, *, without_terminal: str) -> None:
+    """Ask a question on stderr, and abort the command unless the user agrees.
+
+    Raises:
+        InvalidRequestError: With the message `without_terminal`, if there is no terminal to ask on.
+    """
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise InvalidRequestError(without_terminal)
+    typer.confirm(question, abort=True, err=True)
+
+
+def format_json(value: JsonObject, *, indent: int | None = None) -> str:
     """Serialize a value to JSON without truncating it, escaping any terminal control characters."""
-    plain = value.model_dump(mode="json") if isinstance(value, BaseModel) else value
+    plain = value if isinstance(value, Mapping) else value.model_dump(mode="json")
     text = json.dumps(plain, ensure_ascii=False, indent=indent)
     return text if strip_control_characters(text) == text else json.dumps(plain, indent=indent)
 
 
 def render_state(state: str, *, sign: bool = False) -> Text:
     """Render a state in its colour, optionally with its symbol."""
+    from rich.text import Text
+
     label = state.replace("_", " ")
     return Text(f"{STATE_SYMBOLS.get(state, ' ')} {label}" if sign else label, style=STATE_STYLES.get(state, ""))
 
@@ -150,6 +196,9 @@ def print_rendered_table(table: Table) -> None:
 
 def build_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> Table:
     """Build a Rich table. `right` lists the headings of the columns to right-align."""
+    from rich.table import Table
+    from rich.text import Text
+
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     numbers = set(right)
     for heading in headings:

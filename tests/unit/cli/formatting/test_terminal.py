@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.alerts import strip_control_characters
+from warrener.core.control_characters import strip_control_characters
 from warrener_services.cli.formatting.terminal import format_duration, format_json, format_one_line, print_table
 
 
