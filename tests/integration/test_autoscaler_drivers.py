@@ -7,7 +7,7 @@ import os
 import re
 import signal
 from collections.abc import AsyncIterator
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.waiting import wait_until
 from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, ProcessPoolHarness, make_compose_driver, open_process_pool
-from warrener.messages.heartbeats import Heartbeat
+from warrener.api.admin import WorkerView
 from warrener_plugins.autoscaler.config import CommandDriverConfig
 from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError
 from warrener_plugins.autoscaler.drivers.command import CommandDriver
@@ -209,15 +209,17 @@ async def test_fifo_in_place_of_log_does_not_block_driver(pool: ProcessPoolHarne
         await pool.make_driver().scale(1, {})
 
 
-def beat(worker: str, host: str = "x") -> Heartbeat:
-    return Heartbeat(worker=worker, instance_id="b", seq=1, task_kind="job", site="s", host=host, slots=1, free=1)
+def make_worker(worker: str, host: str = "x") -> WorkerView:
+    return WorkerView(
+        name=worker, kind="job", site="s", host=host, slots=1, free=1, last_heartbeat_at=datetime.now(UTC)
+    )
 
 
-async def test_heartbeat_of_multi_kind_worker_is_matched_to_its_process(pool: ProcessPoolHarness) -> None:
+async def test_multi_kind_worker_is_matched_to_its_process(pool: ProcessPoolHarness) -> None:
     driver = pool.make_driver()
     await driver.scale(1, {})
     worker_group = await driver.list_members()
-    assert [worker_group.find_member(beat(name)) for name in ("pool-h-1", "job-pool-h-1", "job-h")] == [
+    assert [worker_group.find_member(make_worker(name)) for name in ("pool-h-1", "job-pool-h-1", "job-h")] == [
         "pool-h-1"
     ] * 2 + [None]
     await pool.wait_until_up(1)
@@ -304,8 +306,8 @@ async def test_compose_scales_up_and_drains_highest_numbered_container(docker: P
     await driver.scale(3, {})
     worker_group = await driver.list_members()
     assert worker_group.active == {"1" * 12, "2" * 12, "3" * 12}
-    assert worker_group.find_member(beat("job-a", host="2" * 12)) == "2" * 12
-    assert worker_group.find_member(beat("job-a", host="9" * 12)) is None
+    assert worker_group.find_member(make_worker("job-a", host="2" * 12)) == "2" * 12
+    assert worker_group.find_member(make_worker("job-a", host="9" * 12)) is None
     await driver.scale(2, {})
     assert f"kill --signal=USR1 {'3' * 64}\n" in (docker / "said").read_text()
     await counts(driver, 2, leaving=1)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from pathlib import Path
 from random import Random
+from typing import NoReturn
 
 import pytest
 
@@ -14,6 +15,7 @@ from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker, MemoryNode
 from warrener.broker.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
+from warrener.core.errors import GatewayUnavailableError
 from warrener.core.ids import new_token
 from warrener.messages.base import decode, encode
 from warrener.messages.control import AutoscalerStatus, QueueDemand, SchedulerDemand
@@ -22,6 +24,11 @@ from warrener_plugins.autoscaler import service as turn
 from warrener_plugins.autoscaler.config import AutoscalerConfig, PoolConfig, ProcessDriverConfig
 from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
 from warrener_plugins.autoscaler.service import AutoscalerService
+
+
+async def fail_to_list_workers() -> NoReturn:
+    """Act as a gateway that is down, which must not keep the autoscaler from scaling."""
+    raise GatewayUnavailableError("no gateway responds")
 
 
 class FakeDriver:
@@ -62,9 +69,15 @@ class AutoscalerTestbed:
         rules = AutoscalerConfig(every=every, pools={"jobs": pool})
         broker = MemoryBroker(self.node)
         service = AutoscalerService(
-            rules, {"jobs": driver}, broker=broker, clock=LoopClock(), settings=self.settings, instance_name=who,
+            rules,
+            {"jobs": driver},
+            broker=broker,
+            list_workers=fail_to_list_workers,
+            clock=LoopClock(),
+            settings=self.settings,
+            instance_name=who,
             rng=Random(who),
-        )  # fmt: skip
+        )
         self._tasks[who] = asyncio.create_task(service.run()), broker
 
     async def end(self, who: str) -> None:

@@ -12,6 +12,7 @@ from random import Random
 import pytest
 
 from tests.support.servers.serf import SerfAgent
+from warrener.api.admin import WorkerView
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import get_control_queue
 from warrener.core.ids import WorkerName
@@ -22,7 +23,7 @@ from warrener.messages.base import decode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat
 from warrener.worker.host.tag_publisher import TagPublisher
-from warrener_services.gateway.registries import WorkerDirectory
+from warrener_services.gateway.registries import MemberRegistry
 from warrener_services.gossip.publisher import MembershipPublisher
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
@@ -37,7 +38,7 @@ class Listener:
     """Consumes the updates that the gossip service publishes, as a scheduler and a gateway do."""
 
     def __init__(self, broker: MemoryBroker) -> None:
-        self.fleet, self.roll = WorkerRegistry(), WorkerDirectory()
+        self.fleet, self.members = WorkerRegistry(), MemberRegistry()
         self._broker = broker
         self._changed = asyncio.Condition()
 
@@ -55,7 +56,17 @@ class Listener:
             free=4,
         )
         self.fleet.record_heartbeat(beat, datetime.now(UTC))
-        self.roll.record_heartbeat(beat, datetime.now(UTC))
+        self.worker = WorkerView(
+            name=beat.worker,
+            instance_id=beat.instance_id,
+            kind=beat.task_kind,
+            site=beat.site,
+            host=beat.host,
+            member=member,
+            slots=beat.slots,
+            free=beat.free,
+            last_heartbeat_at=datetime.now(UTC),
+        )
 
     async def listen(self) -> None:
         listener = await self._broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=100)
@@ -65,7 +76,7 @@ class Listener:
                 for delivery in deliveries:
                     message = decode(delivery.kind, delivery.body, MembershipUpdate)
                     self.fleet.record_members(message, datetime.now(UTC))
-                    self.roll.record_members(message, datetime.now(UTC))
+                    self.members.record_update(message, datetime.now(UTC))
                 self._changed.notify_all()
             await listener.ack(deliveries)
 
@@ -78,7 +89,7 @@ class Listener:
         return loop.time() - began_s
 
     def status(self, member: str) -> str | None:
-        return next((one.status for one in self.roll.list_members(datetime.now(UTC)) if one.name == member), None)
+        return next((one.status for one in self.members.list(datetime.now(UTC)) if one.name == member), None)
 
 
 @asynccontextmanager
@@ -120,7 +131,7 @@ async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
         tag_publisher = asyncio.create_task(TagPublisher(beside, WorkerName("job-a"), lambda: tag[0]).run())
 
         def free() -> int | None:
-            (worker,) = listener.roll.list_workers(datetime.now(UTC))
+            worker = listener.members.add_gossip_status(listener.worker)
             return None if worker.tag is None else worker.tag.free
 
         await listener.until(lambda: free() == 4, within_s=UPDATE_TIMEOUT_S)

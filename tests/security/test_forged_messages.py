@@ -23,9 +23,8 @@ from warrener.messages.heartbeats import HeldAttempt, LostQueue
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.fleet.quarantine import HostQuarantine
-from warrener_plugins.autoscaler.drivers.base import PoolMembers
 from warrener_plugins.autoscaler.metrics import DemandTracker
-from warrener_services.gateway.registries import PoolRegistry, WorkerDirectory
+from warrener_services.gateway.registries import PoolRegistry
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
@@ -298,14 +297,11 @@ def test_site_directories_and_instances_from_one_worker_are_bounded(
 
 
 def test_attempts_in_heartbeats_are_counted_but_not_stored(harness: SchedulerHarness) -> None:
-    roll, picture = WorkerDirectory(), DemandTracker(0.0)
     held = [HeldAttempt(run="0" * 16, n=n, attempt=1, token=WRONG) for n in range(MAX_HELD_ATTEMPTS)]
-    beat = FakeWorker("evil", TaskKind.JOB).heartbeat(attempts=held)
-    roll.record_heartbeat(beat, harness.now)
-    picture.record_heartbeat(beat, 0.0)
-    assert [worker.attempts for worker in roll.list_workers(harness.now)] == [MAX_HELD_ATTEMPTS]
-    assert picture.get_member_load(PoolMembers(find_member=lambda one: one.worker)) == {"evil": MAX_HELD_ATTEMPTS}
-    assert len(pickle.dumps((roll._heartbeats, picture))) < 10_000
+    fleet = harness.engine.state.fleet
+    fleet.record_heartbeat(FakeWorker("evil", TaskKind.JOB).heartbeat(attempts=held), harness.now)
+    assert [worker.attempts for worker in fleet.list_rows()] == [MAX_HELD_ATTEMPTS]
+    assert len(pickle.dumps(list(fleet))) < 10_000
 
 
 def test_forged_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:

@@ -22,9 +22,10 @@ class WorkerTagView(ResponseModel):
 
 
 class WorkerView(ResponseModel):
-    """A worker, as known to the gateway from its heartbeats."""
+    """A worker as of the latest heartbeat that a scheduler has recorded."""
 
     name: LongString
+    instance_id: LongString = Field(default="", description="The ID of the worker's process. A restart changes it.")
     kind: LongString
     apps: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     site: LongString
@@ -42,7 +43,6 @@ class WorkerView(ResponseModel):
     """The time at which this status began, as far as the gateway knows."""
     tag: WorkerTagView | None = None
     """The status from the worker's gossip tag, which is usually a few seconds old."""
-    digest: LongString = ""
     attributes: HostAttributes | None = None
     dedicated: list[LongString] = Field(
         default=[],

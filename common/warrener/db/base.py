@@ -48,6 +48,7 @@ from warrener.db.rows.tasks import (
     TaskRow,
     UsageRow,
 )
+from warrener.db.rows.workers import WorkerQueries
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
@@ -117,6 +118,7 @@ class Transaction(Protocol):
 
     shards: ShardQueries
     schedulers: SchedulerQueries
+    workers: WorkerQueries
     runs: RunQueries
     packages: CodePackageQueries
     tasks: TaskQueries

@@ -182,6 +182,33 @@ schedulers = Table(
     Column("heartbeat", BigInteger, nullable=False),  # Increases while the scheduler is alive.
 )
 
+workers = Table(  # `warrener.db.rows.workers` explains the columns.
+    "workers",
+    metadata,
+    Column("name", Text, primary_key=True),
+    Column("instance_id", Text, nullable=False),
+    Column("kind", Text, nullable=False),
+    Column("apps", Text, nullable=False),  # A JSON array.
+    Column("site", Text, nullable=False),
+    Column("host", Text, nullable=False),
+    Column("member", Text),
+    Column("state", Text, nullable=False),
+    Column("slots", Integer, nullable=False),
+    Column("free", Integer, nullable=False),
+    Column("withheld", Integer, nullable=False),
+    Column("slot_limit", Integer),
+    Column("attempts", Integer, nullable=False),
+    Column("load", Double, nullable=False),
+    Column("speed", Double, nullable=False),
+    Column("disk_free_mib", BigInteger),
+    Column("detached_jobs", Boolean, nullable=False),
+    Column("attributes", Text),  # `HostAttributes`, as JSON.
+    Column("dedicated", Text, nullable=False),  # A JSON array.
+    Column("standby_hosts", Text, nullable=False),  # A JSON array.
+    Column("cached", Text, nullable=False),  # A JSON object.
+    Column("last_heartbeat_at", Timestamp, nullable=False),
+)
+
 workflows = Table(
     "workflows",
     metadata,

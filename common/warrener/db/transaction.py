@@ -26,6 +26,7 @@ from warrener.db.queries.runs import SqlCodePackageQueries, SqlRunQueries
 from warrener.db.queries.schedules import SqlOccurrenceQueries, SqlScheduleQueries
 from warrener.db.queries.shards import SqlSchedulerQueries, SqlShardQueries
 from warrener.db.queries.tasks import SqlRunTimeQueries, SqlTaskQueries
+from warrener.db.queries.workers import SqlWorkerQueries
 from warrener.db.rows.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
 from warrener.db.rows.commands import CommandQueries
 from warrener.db.rows.configuration import ConfigFileQueries, SettingQueries
@@ -39,6 +40,7 @@ from warrener.db.rows.runs import CodePackageQueries, RunQueries
 from warrener.db.rows.schedules import OccurrenceQueries, ScheduleQueries
 from warrener.db.rows.shards import SchedulerQueries, ShardQueries
 from warrener.db.rows.tasks import RunTimeQueries, TaskQueries
+from warrener.db.rows.workers import WorkerQueries
 from warrener.db.tables import scheduling, targets
 
 
@@ -49,6 +51,7 @@ class SqlTransaction:
         self._connection = connection
         self.shards: ShardQueries = SqlShardQueries(connection)
         self.schedulers: SchedulerQueries = SqlSchedulerQueries(connection)
+        self.workers: WorkerQueries = SqlWorkerQueries(connection)
         self.runs: RunQueries = SqlRunQueries(connection)
         self.packages: CodePackageQueries = SqlCodePackageQueries(connection)
         self.tasks: TaskQueries = SqlTaskQueries(connection)

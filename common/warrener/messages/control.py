@@ -114,10 +114,6 @@ class SchedulerDemand(MessageBody):
     resources: dict[WorkerNameText, ResourceVector] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The resources, other than slots, that this scheduler's jobs use on each worker."""
     reserved: dict[WorkerNameText, ReservationHint] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    speeds: dict[WorkerNameText, Annotated[float, Field(ge=0.1, le=10, allow_inf_nan=False)]] = Field(
-        default_factory=dict, max_length=MAX_NAMED_ITEMS
-    )
-    """The relative speed of each worker's host. Workers with a speed of 1 are omitted."""
 
 
 class AutoscalerStatus(MessageBody):

@@ -124,7 +124,7 @@ class Heartbeat(MessageBody):
     apps: list[NameText] = Field(default_factory=list, max_length=64)
     site: NameText
     host: Annotated[ShortString, SanitizeForStorage]
-    member: ShortString | None = None
+    member: Annotated[ShortString, SanitizeForStorage] | None = None
     """The name of the Serf member on the worker's host, if there is one."""
     slots: int = Field(ge=0, le=100_000)
     free: int = Field(ge=0, le=100_000)
@@ -171,7 +171,3 @@ class Heartbeat(MessageBody):
     def attempt_count(self) -> int:
         """The total number of attempts that the worker holds."""
         return len(self.attempts) + self.unlisted
-
-    def to_summary(self) -> Heartbeat:
-        """Return a copy without the host attributes and the lists that can hold thousands of items."""
-        return self.model_copy(update={"attempts": [], "ended_instances": [], "lost_queues": [], "attributes": None})

@@ -14,7 +14,7 @@ from warrener.core.sizes import format_binary_size
 from warrener.core.validation import format_name, suggest_name
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener.db.rows.workers import WorkerRow
 from warrener.scheduling.limits import parse_limit_uses
 from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, explain_mismatch
 from warrener.scheduling.placement.resources import MIB, ResourceVector, get_required_resources
@@ -43,16 +43,14 @@ class MatchBudget:
         return False
 
 
-def get_worker_attributes(
-    heartbeat: Heartbeat, attributes: HostAttributes | None, speed: float
-) -> dict[str, AttributeValue]:
+def get_worker_attributes(worker: WorkerRow) -> dict[str, AttributeValue]:
     """Return a worker's attributes by name. Host attributes are omitted if the worker's jobs run elsewhere."""
     found: dict[str, AttributeValue] = {}
-    if attributes is not None:
+    if (attributes := worker.attributes) is not None:
         found = {name: _BOOLEAN_LABELS.get(value, value) for name, value in attributes.labels.items()}
         system, _, arch = attributes.platform.partition(" ")
         built_in: dict[str, AttributeValue] = {"warrener": attributes.warrener, "build": attributes.build}
-        if not heartbeat.detached_jobs:
+        if not worker.detached_jobs:
             found |= {"gpu.count": attributes.gpus, "software": tuple(attributes.software)}
             built_in |= {
                 "os": system.lower(),
@@ -65,15 +63,15 @@ def get_worker_attributes(
                 "python": attributes.python,
             }
         found |= {name: value for name, value in built_in.items() if value}
-    if heartbeat.disk_free_mib is not None and not heartbeat.detached_jobs:
-        found["disk.free"] = heartbeat.disk_free_mib * MIB
+    if worker.disk_free_mib is not None and not worker.detached_jobs:
+        found["disk.free"] = worker.disk_free_mib * MIB
     names = {
-        "worker": heartbeat.worker,
-        "host": heartbeat.host,
-        "site": heartbeat.site,
-        "kind": heartbeat.task_kind.value,
+        "worker": worker.name,
+        "host": worker.host,
+        "site": worker.site,
+        "kind": worker.kind.value,
     }
-    return {**found, **names, "slots": heartbeat.slots, "speed": speed}
+    return {**found, **names, "slots": worker.slots, "speed": worker.speed}
 
 
 def build_candidate(

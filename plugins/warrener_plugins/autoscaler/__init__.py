@@ -1,7 +1,7 @@
 """The autoscaler (`warrener serve autoscaler`), which starts and stops workers according to the task backlog.
 
 * `config` parses and validates the configuration file.
-* `metrics` derives each pool's backlog and capacity from scheduler and worker messages.
+* `metrics` derives each pool's backlog and capacity from the schedulers' demand and the list of workers.
 * `policy` computes how many workers a pool should have, without I/O.
 * `drivers` start and stop the workers.
 * `service` runs the control loop, and ensures that only one autoscaler manages each pool.

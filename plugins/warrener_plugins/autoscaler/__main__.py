@@ -7,6 +7,7 @@ from random import SystemRandom
 
 from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
+from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.core.errors import InvalidSettingsError
@@ -33,11 +34,15 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     drivers = {name: create_driver(name, pool, settings) for name, pool in config.pools.items()}
     rng = SystemRandom()
     instance_name = f"{settings.worker or settings.host}-{new_token(rng)}"
-    async with use_or_open_broker(broker, settings.broker, name=f"autoscaler-{instance_name}") as connection:
+    async with (
+        use_or_open_broker(broker, settings.broker, name=f"autoscaler-{instance_name}") as connection,
+        AsyncClient(settings.gateway_url, token=settings.token.partition(",")[0].strip()) as client,
+    ):
         service = AutoscalerService(
             config,
             drivers,
             broker=connection,
+            list_workers=client.list_workers,
             clock=SystemClock(),
             settings=settings,
             instance_name=instance_name,

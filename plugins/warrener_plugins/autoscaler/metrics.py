@@ -1,58 +1,47 @@
-"""Derive each pool's metrics from the schedulers' demand reports and the workers' heartbeats."""
+"""Derive each pool's metrics from the schedulers' demand reports and the gateway's list of workers."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
 
+from warrener.api.admin import WorkerView
+from warrener.core.kinds import TaskKind
 from warrener.core.task_queues import get_kind_queues
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
-from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat
+from warrener.messages.heartbeats import HEARTBEAT_TTL
 from warrener_plugins.autoscaler.drivers.base import PoolMembers
 from warrener_plugins.autoscaler.policy import PoolMetrics
 
 HEARTBEAT_TTL_S = HEARTBEAT_TTL.total_seconds()
 
 MAX_SCHEDULERS = 100
-MAX_WORKERS = 5_000
-"""The maximum numbers of senders to track. Any client that may publish to the broker could invent new ones."""
-
-
-class _HeartbeatRecord(NamedTuple):
-    """A heartbeat summary, with its arrival time and the number of attempts that the worker holds."""
-
-    at_s: float
-    heartbeat: Heartbeat
-    held: int
+"""The maximum number of schedulers to track. Any client that may publish to the broker could invent new ones."""
 
 
 class DemandTracker:
-    """Tracks the latest message from every scheduler and every worker."""
+    """Tracks the latest message from every scheduler, and the latest list of workers."""
 
     def __init__(self, started_s: float) -> None:
-        self._started_s = started_s
         self._demands: dict[str, tuple[float, SchedulerDemand]] = {}
-        self._heartbeats: dict[str, _HeartbeatRecord] = {}
+        self._last_demand_s = started_s
+        self._workers: Sequence[WorkerView] = ()
+        self._workers_at_s = started_s
 
     def record_demand(self, report: SchedulerDemand, now_s: float) -> None:
         if report.scheduler in self._demands or len(self._demands) < MAX_SCHEDULERS:
             self._demands[report.scheduler] = now_s, report
 
-    def record_heartbeat(self, heartbeat: Heartbeat, now_s: float) -> None:
-        if heartbeat.state == "leaving":
-            self._heartbeats.pop(heartbeat.worker, None)
-        elif heartbeat.worker in self._heartbeats or len(self._heartbeats) < MAX_WORKERS:
-            self._heartbeats[heartbeat.worker] = _HeartbeatRecord(
-                now_s, heartbeat.to_summary(), heartbeat.attempt_count
-            )
+    def record_workers(self, workers: Sequence[WorkerView], now_s: float) -> None:
+        """Replace the list of workers, keeping only those that are running."""
+        self._workers = [worker for worker in workers if worker.state not in ("silent", "gone")]
+        self._workers_at_s = now_s
 
     def expire(self, now_s: float) -> None:
-        """Drop the schedulers and workers whose latest message has expired."""
+        """Drop the demand reports and the list of workers if they have expired."""
         self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
-        self._heartbeats = {
-            name: entry for name, entry in self._heartbeats.items() if now_s - entry.at_s < HEARTBEAT_TTL_S
-        }
+        if now_s - self._workers_at_s >= HEARTBEAT_TTL_S:
+            self._workers = ()
 
     def get_pool_metrics(
         self, task_queues: Sequence[str], site: str, members: PoolMembers, now_s: float
@@ -60,8 +49,7 @@ class DemandTracker:
         """Return the metrics of a pool that serves these task queues at this site."""
         self.expire(now_s)
         if not self._demands:
-            last_demand_s = self._last_demand_s if self._last_demand_s is not None else self._started_s
-            return PoolMetrics(silent_s=now_s - last_demand_s)
+            return PoolMetrics(silent_s=now_s - self._last_demand_s)
         self._last_demand_s = max(at_s for at_s, _ in self._demands.values())
         demands = [
             report.task_queues[task_queue]
@@ -70,14 +58,14 @@ class DemandTracker:
             if task_queue in report.task_queues
         ]
         own_slots = own_held = others = others_held = gone_held = 0
-        for _, heartbeat, held in self._filter_by_queues(task_queues):
-            member = members.find_member(heartbeat)
+        for worker in self._filter_by_queues(task_queues):
+            member, held = members.find_member(worker), worker.attempts
             if member in members.draining:
                 gone_held += held
-            elif member is not None or (members.owns_all_workers and heartbeat.site == site):
-                own_slots, own_held = own_slots + heartbeat.slots, own_held + held
-            elif heartbeat.state == "up" and heartbeat.site == site:
-                others, others_held = others + _count_usable_slots(heartbeat), others_held + held
+            elif member is not None or (members.owns_all_workers and worker.site == site):
+                own_slots, own_held = own_slots + worker.slots, own_held + held
+            elif worker.state == "up" and worker.site == site:
+                others, others_held = others + _count_usable_slots(worker), others_held + held
         in_flight = max(0, sum(demand.in_flight for demand in demands) - gone_held)
         return PoolMetrics(
             queued=sum(_count_queued_at_site(demand, site) for demand in demands),
@@ -88,26 +76,23 @@ class DemandTracker:
             oldest_s=max((demand.oldest_s for demand in demands if demand.ready or demand.queued), default=0.0),
         )
 
-    _last_demand_s: float | None = None
-
     def get_member_load(self, members: PoolMembers) -> dict[str, int]:
         """Return the number of attempts that each member holds."""
         load: Counter[str] = Counter()
-        for _, heartbeat, held in self._heartbeats.values():
-            if (member := members.find_member(heartbeat)) is not None:
-                load[member] += held
+        for worker in self._workers:
+            if (member := members.find_member(worker)) is not None:
+                load[member] += worker.attempts
         return dict(load)
 
-    def _filter_by_queues(self, task_queues: Sequence[str]) -> Iterator[_HeartbeatRecord]:
-        for record in self._heartbeats.values():
-            heartbeat = record.heartbeat
-            if not set(get_kind_queues(heartbeat.task_kind, heartbeat.apps)).isdisjoint(task_queues):
-                yield record
+    def _filter_by_queues(self, task_queues: Sequence[str]) -> Iterator[WorkerView]:
+        for worker in self._workers:
+            if not set(get_kind_queues(TaskKind(worker.kind), worker.apps)).isdisjoint(task_queues):
+                yield worker
 
 
-def _count_usable_slots(heartbeat: Heartbeat) -> int:
+def _count_usable_slots(worker: WorkerView) -> int:
     """Return the number of slots that a worker may use, which is zero for a drained worker."""
-    return heartbeat.slots if heartbeat.limit is None else min(heartbeat.slots, heartbeat.limit)
+    return worker.slots if worker.limit is None else min(worker.slots, worker.limit)
 
 
 def _count_queued_at_site(demand: QueueDemand, site: str) -> int:

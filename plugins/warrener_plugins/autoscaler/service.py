@@ -12,23 +12,23 @@ that queue, and acts only while they keep arriving.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from random import Random
 
 import structlog
 
+from warrener.api.admin import WorkerView
 from warrener.broker.base import Broker, Delivery, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
-from warrener.core.errors import BrokerUnavailableError
+from warrener.core.errors import BrokerUnavailableError, WarrenerError
 from warrener.core.ids import new_token
-from warrener.messages.base import MessageBody, encode
+from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, SchedulerDemand
-from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
 from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
 from warrener.runtime.supervision import run_with_restarts
 from warrener.scheduling.alerts import Alert, AlertKind
@@ -100,6 +100,7 @@ class PoolLeaderLock:
 
 
 _PREFETCH = 500
+_WORKER_POLL_INTERVAL_S = 2.0
 _REPORT_INTERVAL_S, _REPORT_TIMEOUT_S = 1.0, 5.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 5.0, 60.0
 """The initial and maximum backoff after a pool error."""
@@ -116,6 +117,7 @@ class AutoscalerService:
         drivers: Mapping[str, PoolDriver],
         *,
         broker: Broker,
+        list_workers: Callable[[], Awaitable[Sequence[WorkerView]]],
         clock: Clock,
         settings: Settings,
         instance_name: str,
@@ -128,6 +130,7 @@ class AutoscalerService:
             instance_name,
             rng,
         )
+        self._list_workers = list_workers
         self._tracker = DemandTracker(self._now_s())
         self._wakeups = {name: asyncio.Event() for name in config.pools}
         self._pools = [
@@ -142,7 +145,8 @@ class AutoscalerService:
     async def run(self) -> None:
         """Run until cancelled. Workers that were started keep running afterwards."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(run_with_restarts("demand and heartbeat consumer", self._consume_updates))
+            tasks.create_task(run_with_restarts("demand consumer", self._consume_demand))
+            tasks.create_task(run_with_restarts("worker list poller", self._poll_workers))
             for controller in self._pools:
                 tasks.create_task(run_with_restarts(f"leader lock of {controller.name}", controller.leader_lock.hold))
                 tasks.create_task(
@@ -185,30 +189,31 @@ class AutoscalerService:
         except (BrokerUnavailableError, TimeoutError) as error:
             log.debug("cannot send pool status", pool=controller.name, reason=str(error))
 
-    async def _consume_updates(self) -> None:
-        """Consume scheduler demand reports and worker heartbeats until cancelled."""
+    async def _poll_workers(self) -> None:
+        """Fetch the list of workers until cancelled. Without it, pools are scaled by the demand alone."""
+        is_failing = False
+        while True:
+            try:
+                self._tracker.record_workers(await self._list_workers(), self._now_s())
+            except WarrenerError as error:
+                if not is_failing:
+                    log.warning("cannot get the list of workers from the gateway, retrying", reason=str(error))
+                is_failing = True
+            else:
+                is_failing = False
+            await asyncio.sleep(_WORKER_POLL_INTERVAL_S)
+
+    async def _consume_demand(self) -> None:
+        """Consume the schedulers' demand reports until cancelled."""
 
         async def handle_batch(deliveries: Sequence[Delivery]) -> None:
-            for body in decode_deliveries(deliveries, Heartbeat, SchedulerDemand):
-                self._handle_update(body)
+            for body in decode_deliveries(deliveries, SchedulerDemand):
+                self._handle_demand(body)
 
-        async def on_subscribed() -> None:
-            await self._broker.publish(
-                _build_control_message(
-                    "heartbeat-request", HeartbeatRequest.KIND, encode(HeartbeatRequest()), self._rng
-                )
-            )
+        queue = get_control_queue(f"autoscaler.{self._instance_name}", "demand")
+        await consume_forever(self._broker, [queue], handle_batch, rng=self._rng, prefetch=_PREFETCH)
 
-        queue = get_control_queue(f"autoscaler.{self._instance_name}", "demand", "heartbeat")
-        await consume_forever(
-            self._broker, [queue], handle_batch, rng=self._rng, prefetch=_PREFETCH, on_subscribed=on_subscribed
-        )
-
-    def _handle_update(self, body: MessageBody) -> None:
-        if isinstance(body, Heartbeat):
-            self._tracker.record_heartbeat(body, self._now_s())
-        if not isinstance(body, SchedulerDemand):
-            return
+    def _handle_demand(self, body: SchedulerDemand) -> None:
         self._tracker.record_demand(body, self._now_s())
         for controller in self._pools:
             if any(

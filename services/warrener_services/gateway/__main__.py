@@ -20,7 +20,7 @@ from warrener.runtime.watchdog import monitor_service
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.connections import open_listen_socket
-from warrener_services.gateway.registries import WorkerDirectory
+from warrener_services.gateway.registries import MemberRegistry
 from warrener_services.gateway.service import serve
 from warrener_services.gateway.submissions.writer import BacklogLimiter
 
@@ -38,7 +38,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             open_store(settings.store_url) as store,
             use_or_open_broker(broker, settings.broker, name=name) as connection,
         ):
-            registry = WorkerDirectory(lambda: get_effective_settings(settings).max_workers)
+            members = MemberRegistry(lambda: get_effective_settings(settings).max_workers)
             clock = DatabaseSyncedClock(SystemClock(), store.now)
             gateway = GatewayContext(
                 store,
@@ -46,7 +46,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
                 clock,
                 rng,
                 name,
-                worker_registry=registry,
+                members=members,
                 backlog=BacklogLimiter(lambda: get_effective_settings(settings).backlog),
                 apply_config=lambda values: apply_dynamic_config(settings, values),
                 secrets=settings.secrets_dir,

@@ -23,6 +23,7 @@ from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_pa
 from warrener.workflow.worker_matching import MatchBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import Caller
+from warrener_services.gateway.queries.workers import build_placement_nodes
 from warrener_services.gateway.submissions.validation import (
     AdminFiles,
     SerializedError,
@@ -66,7 +67,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     """
     violations, warnings = (
         await find_policy_violations(gateway, submission),
-        find_unplaceable_tasks(gateway, submission),
+        await find_unplaceable_tasks(gateway, submission),
     )
     violations += warnings if submission.strict else ()
     if submission.definition.package is not None:
@@ -128,11 +129,14 @@ def check_notify_address(tx: Transaction, owner: str) -> list[str]:
     ]
 
 
-def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
+async def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
     """Return a message for each task of a submission that no known worker of its task queue could run."""
-    run, now, messages, budget = submission.rows[0], gateway.clock.now(), list[str](), MatchBudget()
+    if not submission.constrained_tasks:
+        return []
+    workers = await gateway.read(lambda tx: tx.workers.list_recent(gateway.clock.now()))
+    run, messages, budget = submission.rows[0], list[str](), MatchBudget()
     by_queue = {
-        task_queue: gateway.worker_registry.list_places(task_queue, now)
+        task_queue: build_placement_nodes(workers, task_queue)
         for task_queue in {task.scheduling_key.task_queue for task in submission.constrained_tasks}
     }
     for task in submission.constrained_tasks:

@@ -31,8 +31,7 @@ from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
 from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets, load_active_targets
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.long_polling import RunWatcherRegistry
-from warrener_services.gateway.queries.workers import apply_host_restrictions
-from warrener_services.gateway.registries import PoolRegistry, WorkerDirectory
+from warrener_services.gateway.registries import DemandRegistry, MemberRegistry, PoolRegistry
 from warrener_services.gateway.submissions.validation import AdminFiles
 from warrener_services.gateway.submissions.writer import BacklogLimiter, SubmissionWriter
 
@@ -107,7 +106,8 @@ class GatewayContext:
     clock: DatabaseSyncedClock
     rng: Random
     name: str
-    worker_registry: WorkerDirectory = field(default_factory=WorkerDirectory)
+    members: MemberRegistry = field(default_factory=MemberRegistry)
+    demands: DemandRegistry = field(default_factory=DemandRegistry)
     pools: PoolRegistry = field(default_factory=PoolRegistry)
     run_watchers: RunWatcherRegistry = field(default_factory=RunWatcherRegistry)
     backlog: BacklogLimiter = field(
@@ -185,10 +185,8 @@ class GatewayContext:
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return a function that creates a `PlacementExplainer` for the current time from a transaction."""
         policy, now = (await self.get_admin_files()).scheduling, self.clock.now()
-        workers = self.worker_registry.list_workers(now)
-        return lambda tx: PlacementExplainer(
-            tx, self.worker_registry, apply_host_restrictions(workers, tx, now), policy, now
-        )
+        demands = self.demands.list(now)
+        return lambda tx: PlacementExplainer(tx, policy, now, demands)
 
     def invalidate_admin_files(self) -> None:
         """Make the next submission reload the targets file and the scheduling policy."""

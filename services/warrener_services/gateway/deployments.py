@@ -139,7 +139,7 @@ async def validate_scheduled_run(
     submission = await _validate_run(gateway, caller, deployed, logical_time, {}, workflow=definition, **extra)
     if violations := await find_policy_violations(gateway, submission):
         raise InvalidWorkflowError(violations)
-    return find_unplaceable_tasks(gateway, submission)
+    return await find_unplaceable_tasks(gateway, submission)
 
 
 async def trigger_run(gateway: GatewayContext, caller: Caller, name: str, request: TriggerRequest) -> SubmittedRun:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from datetime import datetime
 
-from warrener.api.admin import WorkerView
 from warrener.api.tasks import FullLogChunkView, FullLogPageView
 from warrener.broker.base import Delivery
 from warrener.core.errors import BrokerUnavailableError, ConflictError, InvalidMessageError, NotFoundError
@@ -32,7 +31,7 @@ async def fetch_full_log_page(
         ConflictError: If no job worker at the site responds.
     """
     ref, worker, site = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
-    chosen_worker = _choose_worker(gateway.worker_registry.list_workers(gateway.clock.now()), worker, site)
+    chosen_worker = await gateway.read(lambda tx: _choose_worker(tx, worker, site, gateway.clock.now()))
     page = None if chosen_worker is None else await _request_page(gateway, chosen_worker, ref, start)
     if page is None:
         raise ConflictError(
@@ -60,12 +59,16 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
     return AttemptRef(task.run, task.n, number), worker, parse_site_name(row.site)
 
 
-def _choose_worker(workers: Sequence[WorkerView], worker: str | None, site: str) -> WorkerName | None:
+def _choose_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerName | None:
     """Choose the worker that ran the attempt, or else another worker at its site, which shares the same files."""
-    live_workers = [item for item in workers if item.kind == TaskKind.JOB and item.state not in ("gone", "silent")]
+    live_workers = [
+        item
+        for item in tx.workers.list_recent(now)
+        if item.kind == TaskKind.JOB and item.state != "leaving" and not item.is_silent(now)
+    ]
     own = [item.name for item in live_workers if item.name == worker]
     others = [item.name for item in live_workers if item.site == site]
-    return WorkerName((own or others)[0]) if own or others else None
+    return (own or others)[0] if own or others else None
 
 
 async def _request_page(gateway: GatewayContext, worker: WorkerName, ref: AttemptRef, start: int) -> FullLogPage | None:

@@ -17,11 +17,11 @@ import uvicorn
 
 from warrener.broker.base import Delivery, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_event_queue
-from warrener.core.ids import WorkerName, new_token
-from warrener.messages.base import MessageBody, encode
+from warrener.core.ids import new_token
+from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
 from warrener.messages.events import EventBatch
-from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
+from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.supervision import run_with_restarts
 from warrener_services.gateway.app import create_app
@@ -34,7 +34,6 @@ from warrener_services.gateway.middleware.connections import ConnectionTracker
 log = structlog.get_logger(__name__)
 
 _PREFETCH = 500
-_WORKER_MESSAGE_KINDS = (Heartbeat.KIND, MembershipUpdate.KIND, AutoscalerStatus.KIND, SchedulerDemand.KIND)
 
 
 async def serve(
@@ -48,7 +47,7 @@ async def serve(
         tasks.create_task(gateway.submission_writer.run())
         tasks.create_task(gateway.open(shards=shards))
         tasks.create_task(gateway.publish_wakeups())
-        tasks.create_task(run_with_restarts("worker update consumer", lambda: _consume_worker_updates(gateway)))
+        tasks.create_task(run_with_restarts("status update consumer", lambda: _consume_status_updates(gateway)))
         tasks.create_task(run_with_restarts("run event consumer", lambda: _consume_run_events(gateway)))
         tasks.create_task(run_with_restarts("event ingestion and delivery", lambda: supervise_event_streams(gateway)))
         await _serve_until_cancelled(gateway, server, sock)
@@ -93,52 +92,38 @@ def _build_server_config(
     )
 
 
-async def _consume_worker_updates(gateway: GatewayContext) -> None:
-    """Update the worker and pool lists from heartbeats and other control messages, until cancelled."""
+async def _consume_status_updates(gateway: GatewayContext) -> None:
+    """Update the lists of members, demand reports and pools from control messages, until cancelled."""
 
     async def handle_batch(deliveries: Sequence[Delivery]) -> None:
-        for body in decode_deliveries(
-            (delivery for delivery in deliveries if delivery.kind in _WORKER_MESSAGE_KINDS),
-            Heartbeat,
-            MembershipUpdate,
-            AutoscalerStatus,
-            SchedulerDemand,
-        ):
-            _handle_worker_update(gateway, body)
-        if unknown := gateway.worker_registry.take_workers_to_describe(gateway.clock.now()):
-            await gateway.broker.publish(_build_heartbeat_request(gateway, unknown))
+        now = gateway.clock.now()
+        for body in decode_deliveries(deliveries, MembershipUpdate, AutoscalerStatus, SchedulerDemand):
+            if isinstance(body, MembershipUpdate):
+                gateway.members.record_update(body, now)
+            elif isinstance(body, SchedulerDemand):
+                gateway.demands.record_report(body, now)
+            elif isinstance(body, AutoscalerStatus):
+                gateway.pools.record_report(body, now)
 
-    async def on_subscribed() -> None:
-        await gateway.broker.publish(_build_heartbeat_request(gateway))
+    async def request_members() -> None:
+        # The gossip service replies to a heartbeat request with the full member list.
+        body, message_id = encode(HeartbeatRequest()), new_token(gateway.rng)
+        await gateway.broker.publish(
+            Message(
+                CONTROL_EXCHANGE,
+                "heartbeat-request",
+                HeartbeatRequest.KIND,
+                body,
+                message_id,
+                durable=False,
+                mandatory=False,
+            )
+        )
 
-    queue = get_control_queue(gateway.name, "heartbeat", "member", "autoscaler", "demand")
+    queue = get_control_queue(gateway.name, "member", "autoscaler", "demand")
     await consume_forever(
-        gateway.broker, [queue], handle_batch, rng=gateway.rng, prefetch=_PREFETCH, on_subscribed=on_subscribed
+        gateway.broker, [queue], handle_batch, rng=gateway.rng, prefetch=_PREFETCH, on_subscribed=request_members
     )
-
-
-def _build_heartbeat_request(gateway: GatewayContext, describe: Sequence[str] = ()) -> Message:
-    body = encode(HeartbeatRequest(describe=[WorkerName(name) for name in describe]))
-    return Message(
-        CONTROL_EXCHANGE,
-        "heartbeat-request",
-        HeartbeatRequest.KIND,
-        body,
-        new_token(gateway.rng),
-        durable=False,
-        mandatory=False,
-    )
-
-
-def _handle_worker_update(gateway: GatewayContext, body: MessageBody) -> None:
-    if isinstance(body, Heartbeat):
-        gateway.worker_registry.record_heartbeat(body, gateway.clock.now())
-    elif isinstance(body, MembershipUpdate):
-        gateway.worker_registry.record_members(body, gateway.clock.now())
-    elif isinstance(body, SchedulerDemand):
-        gateway.worker_registry.record_demand(body, gateway.clock.now())
-    elif isinstance(body, AutoscalerStatus):
-        gateway.pools.record_report(body, gateway.clock.now())
 
 
 async def _consume_run_events(gateway: GatewayContext) -> None:

@@ -24,6 +24,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.kinds import TaskKind
 from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.db.rows.workers import WorkerRow
 from warrener.fs.site import SiteLayout
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.control import AutoscalerStatus, MemberInfo, MembershipUpdate
@@ -68,13 +69,13 @@ async def publish_message(settings: Settings, key: str, body: MessageBody) -> No
 
 
 async def test_workers_command_lists_workers_and_shows_details(
-    run_cli: Typed, client: AsyncClient, settings: Settings
+    run_cli: Typed, client: AsyncClient, settings: Settings, store: Store
 ) -> None:
     assert "No worker has reported" in (await run_cli("workers")).stdout
     seen = [MemberInfo(name="node1", status="alive", address="10.0.0.1"), MemberInfo(name="node2", status="failed")]
     await publish_message(settings, "member", MembershipUpdate(members=seen, is_snapshot=True))
-    await publish_message(settings, "heartbeat", BEAT)
-    await wait_until(client.list_workers)
+    row = WorkerRow.from_heartbeat(BEAT, await store.now())
+    await store.transact(lambda tx: tx.workers.save([row]))
     await wait_until(client.list_members)
     table = (await run_cli("workers")).stdout
     assert all(token in table for token in ("job-a", "north", "alive", "node2", "failed"))
@@ -211,10 +212,10 @@ async def test_limit_can_be_set_shown_and_removed(run_cli: Typed) -> None:
 
 @pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
 async def test_drain_is_shown_until_undrained(
-    run_cli: Typed, client: AsyncClient, settings: Settings, named: tuple[str, ...]
+    run_cli: Typed, client: AsyncClient, store: Store, named: tuple[str, ...]
 ) -> None:
-    await publish_message(settings, "heartbeat", BEAT)
-    await wait_until(client.list_workers)
+    row = WorkerRow.from_heartbeat(BEAT, await store.now())
+    await store.transact(lambda tx: tx.workers.save([row]))
     assert (
         f"{named[0]} gets no new tasks" in (await run_cli("workers", "drain", *named, "--reason", "new disks")).stdout
     )

@@ -23,6 +23,7 @@ from warrener.core.errors import (
 )
 from warrener.core.kinds import TaskKind
 from warrener.db.base import Store
+from warrener.db.rows.workers import WorkerRow
 from warrener.messages.base import encode
 from warrener.messages.events import EventBatch, StateChangeEvent
 from warrener.messages.heartbeats import Heartbeat
@@ -139,19 +140,13 @@ async def test_why_explains_what_run_waits_for(client: AsyncClient) -> None:
         await client.explain_task(submitted.id, "plot")
 
 
-async def test_workers_are_listed_from_heartbeats(client: AsyncClient, settings: Settings) -> None:
-    from warrener.broker.base import Message
-    from warrener.broker.topology import CONTROL_EXCHANGE
-
-    broker = open_broker(settings.broker, name="worker")
+async def test_workers_are_listed_from_their_table(client: AsyncClient, store: Store) -> None:
     beat = Heartbeat(
         worker="job-a", instance_id="b", seq=1, task_kind=TaskKind.JOB, site="local", host="a", slots=4, free=3
     )  # fmt: skip
-    async with asyncio.timeout(5):
-        while not (found := await client.list_workers()):
-            body = encode(beat)
-            await broker.publish(Message(CONTROL_EXCHANGE, "heartbeat", Heartbeat.KIND, body, "m", mandatory=False))
-    await broker.close()
+    row = WorkerRow.from_heartbeat(beat, await store.now())
+    await store.transact(lambda tx: tx.workers.save([row]))
+    found = await client.list_workers()
     assert [(worker.name, worker.kind, worker.free, worker.state) for worker in found] == [("job-a", "job", 3, "up")]
 
 

@@ -181,7 +181,7 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, EmailAddressApi):
         return [responses.parse_view(MemberView, item) for item in self._send(HttpRequest("GET", "/members"))]
 
     def list_workers(self) -> list[WorkerView]:
-        """List the workers from which the gateway has received heartbeats."""
+        """List the workers that have sent a heartbeat within the last hour."""
         return [responses.parse_view(WorkerView, item) for item in self._send(HttpRequest("GET", "/workers"))]
 
     def drain(
@@ -490,7 +490,7 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncEm
         return [responses.parse_view(MemberView, item) for item in await self._send(HttpRequest("GET", "/members"))]
 
     async def list_workers(self) -> list[WorkerView]:
-        """List the workers from which the gateway has received heartbeats."""
+        """List the workers that have sent a heartbeat within the last hour."""
         return [responses.parse_view(WorkerView, item) for item in await self._send(HttpRequest("GET", "/workers"))]
 
     async def drain(

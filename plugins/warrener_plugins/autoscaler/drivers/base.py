@@ -22,8 +22,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from warrener.api.admin import WorkerView
 from warrener.core.errors import UnavailableError
-from warrener.messages.heartbeats import Heartbeat
 
 
 class PoolDriverError(UnavailableError):
@@ -37,14 +37,14 @@ class PoolMembers:
     Attributes:
         active: The names of the members that accept work.
         draining: The names of the members that are finishing their work before they exit.
-        find_member: Returns the name of the member that sent a heartbeat, or `None` if the sender is not in this pool.
+        find_member: Returns the name of the member that runs a worker, or `None` if the worker is not in this pool.
         owns_all_workers: True if the driver cannot identify its own workers. All workers of the pool's task queues then
             count as members.
     """
 
     active: frozenset[str] = frozenset()
     draining: frozenset[str] = frozenset()
-    find_member: Callable[[Heartbeat], str | None] = field(default=lambda _: None, repr=False, compare=False)
+    find_member: Callable[[WorkerView], str | None] = field(default=lambda _: None, repr=False, compare=False)
     owns_all_workers: bool = False
 
     @property

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import structlog
 
-from warrener.messages.heartbeats import Heartbeat
+from warrener.api.admin import WorkerView
 from warrener_plugins.autoscaler.config import ComposeDriverConfig
 from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
 
@@ -67,8 +67,8 @@ class ComposeDriver:
         working = frozenset(container.host for container in running if container not in drained)
         leaving = frozenset(container.host for container in drained)
 
-        def find_member(heartbeat: Heartbeat) -> str | None:
-            return heartbeat.host if heartbeat.host in working | leaving else None
+        def find_member(worker: WorkerView) -> str | None:
+            return worker.host if worker.host in working | leaving else None
 
         return PoolMembers(working, leaving, find_member)
 

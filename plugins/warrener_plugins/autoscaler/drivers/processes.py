@@ -24,6 +24,7 @@ from pathlib import Path
 
 import structlog
 
+from warrener.api.admin import WorkerView
 from warrener.config.secret_files import FILE_SUFFIX
 from warrener.config.settings import Settings
 from warrener.core.kinds import SERVICE_BY_KIND
@@ -34,7 +35,6 @@ from warrener.fs.safe_io import (
     open_regular_file,
     read_regular_file,
 )
-from warrener.messages.heartbeats import Heartbeat
 from warrener.worker.host.drain_signal import DRAIN_SIGNAL
 from warrener_plugins.autoscaler.config import PoolConfig
 from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
@@ -119,7 +119,7 @@ class ProcessDriver:
         self._stop_overdue(leaving)
         working = frozenset(self._get_worker_name(number) for number in numbers if number not in leaving)
         gone = frozenset(self._get_worker_name(number) for number in leaving)
-        return PoolMembers(working, gone, lambda heartbeat: _find_member(heartbeat, working | gone))
+        return PoolMembers(working, gone, lambda worker: _find_member(worker, working | gone))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         members = await self.list_members()
@@ -293,10 +293,10 @@ def _shorten_host_name(host: str) -> str:
     return f"{plain[: _MAX_HOST_CHARS - 1 - len(end)].rstrip('-')}-{end}"
 
 
-def _find_member(heartbeat: Heartbeat, names: frozenset[str]) -> str | None:
-    """Return the name of the process that sent a heartbeat. A multi-kind worker prefixes its name with the kind."""
-    kinds = [heartbeat.task_kind.value, *(f"call-{app}" for app in heartbeat.apps)]
-    candidates = [heartbeat.worker, *(heartbeat.worker.removeprefix(f"{kind}-") for kind in kinds)]
+def _find_member(worker: WorkerView, names: frozenset[str]) -> str | None:
+    """Return the name of the process that runs a worker. A multi-kind worker prefixes its name with the kind."""
+    kinds = [worker.kind, *(f"call-{app}" for app in worker.apps)]
+    candidates = [worker.name, *(worker.name.removeprefix(f"{kind}-") for kind in kinds)]
     return next((name for name in candidates if name in names), None)
 
 

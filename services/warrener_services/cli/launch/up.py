@@ -10,8 +10,9 @@ import fcntl
 import os
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from functools import partial
 from importlib import import_module
 from importlib.metadata import version
@@ -194,7 +195,8 @@ async def _run_services(settings: Settings, apps: Sequence[Worker], plugin_worke
     """Run all services. At shutdown, the workers stop first so that the scheduler receives their last reports."""
     # The process has one health endpoint for all services.
     without_health = settings.model_copy(update={"health": OFF})
-    check_ready = partial(_check_ready, settings, len(_WORKERS) + len(apps) + len(plugin_workers))
+    is_ready = partial(_is_ready, expected=len(_WORKERS) + len(apps) + len(plugin_workers), since=datetime.now(UTC))
+    check_ready = partial(_check_ready, settings, is_ready)
     async with (
         # This connection keeps the in-process broker alive while services start and stop.
         open_broker(BROKER, name="up") as broker,
@@ -202,7 +204,7 @@ async def _run_services(settings: Settings, apps: Sequence[Worker], plugin_worke
         asyncio.TaskGroup() as services,
     ):
         tasks = [services.create_task(_run_service(name, without_health), name=name) for name in _SERVICES]
-        services.create_task(_print_banner_when_ready(settings, apps, plugin_workers))
+        services.create_task(_print_banner_when_ready(settings, apps, plugin_workers, is_ready))
         async with asyncio.TaskGroup() as workers:
             tasks += [workers.create_task(_run_service(name, without_health), name=name) for name in _WORKERS]
             tasks += [workers.create_task(app.serve(without_health), name=app.app) for app in apps]
@@ -229,15 +231,16 @@ async def _run_service(service: str, settings: Settings) -> None:
 
 # Startup banner
 
+_ReadinessCheck = Callable[[AsyncClient], Awaitable[bool]]
+
 
 async def _print_banner_when_ready(
-    settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker]
+    settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker], is_ready: _ReadinessCheck
 ) -> None:
     """Wait until the gateway and the workers are ready, then print the gateway's address and the next steps."""
-    expected = len(_WORKERS) + len(apps) + len(plugin_workers)
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S), AsyncClient(settings.listen_url, token=settings.token) as client:
-            while not await _is_ready(client, expected):  # noqa: ASYNC110 - the gateway can only be polled
+            while not await is_ready(client):  # noqa: ASYNC110 - the gateway can only be polled
                 await asyncio.sleep(_READY_POLL_S)
     except TimeoutError:
         print_stderr("Not all services have started yet; use --verbose to see their logs.")
@@ -246,16 +249,17 @@ async def _print_banner_when_ready(
     sys.stdout.flush()
 
 
-async def _check_ready(settings: Settings, expected_workers: int) -> str:
+async def _check_ready(settings: Settings, is_ready: _ReadinessCheck) -> str:
     """Return what is not ready, or an empty string once runs can be submitted and executed."""
     async with AsyncClient(settings.listen_url, token=settings.token) as client:
-        return "" if await _is_ready(client, expected_workers) else "the gateway or a worker is not ready yet"
+        return "" if await is_ready(client) else "the gateway or a worker is not ready yet"
 
 
-async def _is_ready(client: AsyncClient, expected: int) -> bool:
+async def _is_ready(client: AsyncClient, expected: int, since: datetime) -> bool:
+    """Return whether enough workers have sent a heartbeat since the start. Those of earlier starts are listed too."""
     try:
         health = await client.get_health()
-        return health.store and len(await client.list_workers()) >= expected
+        return health.store and sum(item.last_heartbeat_at >= since for item in await client.list_workers()) >= expected
     except UnavailableError:
         return False
 

@@ -1,7 +1,7 @@
 """Explain why a ready task has not been placed on a worker, using the same rules as the schedulers.
 
-The explanations cover pauses, matching workers, reservations and fair shares. Reservations and worker speeds are taken
-from the schedulers' reports. Everything else is computed from the database and the gateway's list of workers.
+The explanations cover pauses, matching workers, reservations and fair shares. Reservations are taken from the
+schedulers' reports. Everything else is computed from the database.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cache, cached_property
 
-from warrener.api.admin import FairShareView, WorkerView
+from warrener.api.admin import FairShareView
 from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import parse_site_name
-from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue, get_kind_queues
+from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import compute_decay, get_share_weight
 from warrener.scheduling.placement.capacity import (
     ExpectedRelease,
@@ -42,8 +42,7 @@ from warrener.workflow.worker_matching import (
     explain_no_match,
 )
 from warrener_services.gateway.formatting import format_list, format_since, format_time
-from warrener_services.gateway.queries.workers import PLANNED_DRAIN_NOTE
-from warrener_services.gateway.registries import WorkerDirectory
+from warrener_services.gateway.queries.workers import PLANNED_DRAIN_NOTE, build_placement_nodes, build_worker_views
 
 _MAX_COUNTED_AHEAD = 1_000
 _MAX_DURATION_ROWS = 5_000
@@ -87,13 +86,15 @@ class PlacementExplainer:
     def __init__(
         self,
         tx: Transaction,
-        registry: WorkerDirectory,
-        workers: Sequence[WorkerView],
         policy: SchedulingPolicy,
         now: datetime,
+        demands: Sequence[tuple[SchedulerDemand, datetime]] = (),
     ) -> None:
-        self.tx, self.workers, self.policy, self.now, self._registry = tx, workers, policy, now, registry
-        self.by_name = {worker.name: worker for worker in workers}
+        """Read the workers. `demands` are the latest reports of the schedulers, each with its time of arrival."""
+        self.tx, self.policy, self.now, self._demands = tx, policy, now, demands
+        self._worker_rows = tx.workers.list_recent(now)
+        self.workers = build_worker_views(tx, self._worker_rows, now)
+        self.by_name = {worker.name: worker for worker in self.workers}
         self.list_places, self.describe_candidates, self.get_mean_durations_s = (
             cache(self._list_places),
             cache(self._describe_candidates),
@@ -101,9 +102,7 @@ class PlacementExplainer:
         )
         self._attempt_ends: dict[str, list[ExpectedRelease]] = defaultdict(list)
         self._reserved = {
-            name: (at, reservation)
-            for at, value in registry.list_demands(now)
-            for name, reservation in value.reserved.items()
+            name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
         }
 
     def describe_pause(self, names: Iterable[tuple[str, str]]) -> str | None:
@@ -174,7 +173,7 @@ class PlacementExplainer:
 
     def _list_competing_queues(self, task: TaskRow) -> list[SchedulingKey]:
         """Return the non-empty ready queues whose tasks may compete with this task for the same workers."""
-        served = (get_kind_queues(TaskKind(worker.kind), worker.apps) for worker in self.workers)
+        served = (worker.task_queues for worker in self._worker_rows)
         task_queues = {task.task_queue}.union(*(value for value in served if task.task_queue in value))
         return [
             key
@@ -198,9 +197,7 @@ class PlacementExplainer:
     def _get_placement_methods(self, task_queue: TaskQueue) -> set[str]:
         """Return the placement methods that the schedulers used for a task queue in their latest rounds."""
         return {
-            value.task_queues[task_queue].method
-            for _, value in self._registry.list_demands(self.now)
-            if task_queue in value.task_queues
+            value.task_queues[task_queue].method for value, _ in self._demands if task_queue in value.task_queues
         } - {""}
 
     def find_best_worker(self, task_queue: TaskQueue, candidate: PlacementCandidate) -> tuple[str, dict[str, int]]:
@@ -312,11 +309,7 @@ class PlacementExplainer:
 
     def _list_places(self, task_queue: TaskQueue) -> list[PlacementNode]:
         """Return the workers of a task queue, with their current attempts subtracted from their free capacity."""
-        places = {
-            known.worker: known
-            for known in self._registry.list_places(task_queue, self.now)
-            if known.worker in self.by_name
-        }
+        places = {node.worker: node for node in build_placement_nodes(self._worker_rows, task_queue)}
         for name, place in places.items():
             self._attempt_ends[name] = []
             place.free = place.free.minus(ResourceVector(self.by_name[name].withheld))

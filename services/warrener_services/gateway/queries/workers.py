@@ -1,4 +1,4 @@
-"""Combine the states that workers report with the drains and quarantines stored in the database."""
+"""Build the views of workers from their rows, and from the drains and quarantines that apply to them."""
 
 from __future__ import annotations
 
@@ -8,10 +8,14 @@ from datetime import datetime
 
 from warrener.api.admin import DrainView, WorkerView
 from warrener.core.kinds import TaskKind
-from warrener.core.task_queues import get_kind_queues
+from warrener.core.task_queues import TaskQueue, get_kind_queues
 from warrener.db.base import Transaction
 from warrener.db.rows.host_restrictions import DrainRow, list_worker_drain_keys
+from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, get_worker_resources
 from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
+from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
+from warrener.workflow.worker_matching import get_worker_attributes
 from warrener_services.gateway.formatting import format_time
 
 TARGET_PAUSED_NOTE = "its target was paused"
@@ -24,13 +28,71 @@ _DRAIN_NOTES = {
 }
 
 
-def apply_host_restrictions(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> list[WorkerView]:
-    """Return the workers with their states adjusted for drains and quarantines, each with a note giving the reason."""
+def build_worker_views(tx: Transaction, workers: Sequence[WorkerRow], now: datetime) -> list[WorkerView]:
+    """Return the views of workers. A worker that gets less work than it could take has a note with the reason."""
     drains: dict[tuple[str, str], DrainRow] = {
         (drain.scope, drain.name): drain for drain in tx.host_restrictions.list_drains()
     }
     quarantines = {item.host: item for item in tx.host_restrictions.list_quarantines() if not item.is_expired(now)}
-    return [_apply_restrictions(worker, drains, quarantines, now) for worker in workers]
+    views = [_apply_restrictions(_build_view(worker, now), drains, quarantines, now) for worker in workers]
+    if any(view.state == "silent" for view in views) and not _is_table_maintained(tx, now):
+        note = "no scheduler is recording heartbeats, so it may still be running"
+        return [view.model_copy(update={"note": note}) if view.state == "silent" else view for view in views]
+    return views
+
+
+def _is_table_maintained(tx: Transaction, now: datetime) -> bool:
+    """Return whether the scheduler that writes the `workers` table is alive."""
+    shard = tx.shards.list_all()[WORKER_TABLE_SHARD]
+    return shard.leader is not None and (shard.at is None or now - shard.at < HEARTBEAT_OVERDUE_AFTER)
+
+
+def _build_view(worker: WorkerRow, now: datetime) -> WorkerView:
+    is_silent = worker.is_silent(now)
+    return WorkerView(
+        name=worker.name,
+        instance_id=worker.instance_id,
+        kind=worker.kind,
+        apps=list(worker.apps),
+        site=worker.site,
+        host=worker.host,
+        member=worker.member,
+        slots=worker.slots,
+        free=0 if is_silent or worker.state == "leaving" else worker.free,
+        load=worker.load,
+        state="gone" if worker.state == "leaving" else "silent" if is_silent else worker.state,
+        attempts=worker.attempts,
+        last_heartbeat_at=worker.last_heartbeat_at,
+        withheld=worker.withheld,
+        limit=worker.slot_limit,
+        attributes=worker.attributes,
+        standby_hosts=list(worker.standby_hosts),
+        dedicated=list(worker.dedicated),
+        speed=worker.speed,
+    )
+
+
+def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -> list[PlacementNode]:
+    """Return the workers of a task queue, including unavailable ones, as placement nodes without tasks."""
+    nodes = []
+    for worker in workers:
+        if task_queue in worker.task_queues:
+            resources = get_worker_resources(worker.attributes, is_remote=worker.detached_jobs)
+            capacity = resources._replace(slots=worker.slots)
+            nodes.append(
+                PlacementNode(
+                    worker.name,
+                    capacity=capacity,
+                    free=capacity,
+                    site=worker.site,
+                    attributes=get_worker_attributes(worker),
+                    delay_ms=get_host_cost_ms(worker.load),
+                    dedicated=frozenset(worker.dedicated),
+                    cached=worker.cached,
+                    speed=worker.speed,
+                )
+            )
+    return nodes
 
 
 def build_drain_view(drain: DrainRow) -> DrainView:
@@ -43,7 +105,7 @@ def list_open_drains(tx: Transaction, now: datetime) -> list[DrainRow]:
     return [item for item in tx.host_restrictions.list_drains() if item.is_active(now) or item.is_planned(now)]
 
 
-def list_drain_scopes(worker: WorkerView) -> list[tuple[str, str]]:
+def list_drain_scopes(worker: WorkerView | WorkerRow) -> list[tuple[str, str]]:
     """Return the (scope, name) pairs under which a worker can be drained."""
     return list_worker_drain_keys(
         worker.name, worker.host, worker.site, get_kind_queues(TaskKind(worker.kind), worker.apps)

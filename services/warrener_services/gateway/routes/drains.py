@@ -75,11 +75,9 @@ async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name
     """Return the names that can be drained or paused. Workflows, owners and projects do not have to exist yet."""
     files = await gateway.get_admin_files()
     if scope in WORKER_DRAIN_SCOPES:
+        workers = await gateway.read(lambda tx: tx.workers.list_recent(gateway.clock.now()))
         registered = {
-            scope_name
-            for item in gateway.worker_registry.list_workers(gateway.clock.now())
-            for name_scope, scope_name in list_drain_scopes(item)
-            if name_scope == scope
+            scope_name for item in workers for name_scope, scope_name in list_drain_scopes(item) if name_scope == scope
         }
         return sorted(registered | ({LOCAL_TARGET, *files.targets.targets} if scope == "target" else set()))
     if scope == "limit":

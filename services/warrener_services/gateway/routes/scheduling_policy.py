@@ -102,5 +102,5 @@ async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -
         )
     )
     create_explainer = await gateway.get_explainer_factory()
-    warnings = find_unplaceable_tasks(gateway, submission)
+    warnings = await find_unplaceable_tasks(gateway, submission)
     return await gateway.read(lambda tx: build_plan_view(create_explainer(tx), definition, planned, run, warnings))

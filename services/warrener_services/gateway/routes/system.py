@@ -11,14 +11,14 @@ from fastapi import APIRouter, Response
 from warrener.api.admin import GatewayHealthView, MemberView, PoolView, WorkerView
 from warrener.broker.base import Message
 from warrener.broker.topology import CONTROL_EXCHANGE
-from warrener.core.errors import StoreUnavailableError, UnavailableError
+from warrener.core.errors import UnavailableError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import Json
 from warrener.messages.base import encode
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.workflow.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.workers import apply_host_restrictions
+from warrener_services.gateway.queries.workers import build_worker_views
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(tags=["installation"])
@@ -31,22 +31,18 @@ _PROBE_TIMEOUT_S = 3.0
 async def list_workers(gateway: GatewayDep) -> Sequence[WorkerView]:
     """List the workers that have sent heartbeats.
 
-    A worker is `silent` if it has sent no heartbeat for 35 seconds, and `gone` if it has shut down cleanly. Its `note`
-    describes any problem.
+    A worker is `silent` if no scheduler has recorded a heartbeat from it for 35 seconds, and `gone` if it has shut down
+    cleanly. Such workers remain listed for an hour. A worker's `note` describes any problem.
     """
-    gateway.get_shard_count()  # Scripts wait for the workers and then submit, so list none before submissions work.
     now = gateway.clock.now()
-    registered = gateway.worker_registry.list_workers(now)
-    try:
-        return await gateway.read(lambda tx: apply_host_restrictions(registered, tx, now))
-    except StoreUnavailableError:
-        return registered  # Drains and quarantines are unknown without the database.
+    workers = await gateway.read(lambda tx: build_worker_views(tx, tx.workers.list_recent(now), now))
+    return [gateway.members.add_gossip_status(worker) for worker in workers]
 
 
 @router.get("/members", summary="List the members of the gossip pool")
 async def list_members(gateway: GatewayDep) -> Sequence[MemberView]:
     """List the hosts in the gossip pool. Failed hosts remain listed for a day, and hosts that left for an hour."""
-    return gateway.worker_registry.list_members(gateway.clock.now())
+    return gateway.members.list(gateway.clock.now())
 
 
 @router.get("/pools", summary="List autoscaled worker pools")

@@ -81,13 +81,11 @@ def publish_demand(tick: Tick) -> None:
         task_queue: _add_scaling_details(tick, task_queue, demand, max_task_slots.get(task_queue, 1))
         for task_queue, demand in demands.items()
     }
-    speeds = ((worker.name, worker.speed) for worker in tick.state.fleet if worker.speed != 1)
     demand = SchedulerDemand(
         scheduler=peers.name,
         task_queues=detailed,
         used=used,
         slots=slots,
-        speeds=_truncate_table(speeds, each_bytes=24),
         resources=_truncate_table(tick.state.resources.items(), each_bytes=32),
         reserved=dict(islice(reservations.iter_published_reservations(tick), _MAX_RESERVATIONS)),
     )

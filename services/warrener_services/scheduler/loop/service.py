@@ -40,6 +40,7 @@ from warrener.core.errors import (
 from warrener.core.ids import new_token
 from warrener.db.base import ChangeSet, Store, Transaction
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
+from warrener.db.rows.workers import WORKER_TABLE_SHARD
 from warrener.messages.base import encode
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
@@ -58,6 +59,7 @@ from warrener_services.scheduler.loop.publisher import OutboxPublisher
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy, serve_run_end_requests
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 from warrener_services.scheduler.loop.tick_loop import TickLoop
+from warrener_services.scheduler.loop.worker_table import WorkerTableWriter
 from warrener_services.scheduler.tick.alerts import build_clock_skew_alert
 
 log = structlog.get_logger(__name__)
@@ -198,6 +200,9 @@ class SchedulerService:
                 *([self._event_processing.run()] if EVENT_PROCESSOR_SHARD in epochs else ()),
             )
             background = [tasks.create_task(work) for work in coroutines]
+            if WORKER_TABLE_SHARD in epochs:
+                writer = WorkerTableWriter(self._engine, self._store, self._clock, epochs[WORKER_TABLE_SHARD])
+                background.append(tasks.create_task(writer.run()))
             await self._run_ticks(*buffers, planner, allocator, wakeup)
             for task in background:
                 task.cancel()

@@ -8,25 +8,26 @@ import pytest
 
 from tests.support.scheduler_harness import SchedulerHarness, job, make_job_worker
 from warrener.api.admin import PlanView
+from warrener.db.rows.workers import WorkerRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import get_run_context
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.explain.plans import build_plan_view
-from warrener_services.gateway.registries import WorkerDirectory
 
 ITEMS = [*range(60)]
 
 
 def planned(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> PlanView:
     """Plan a run for one worker with six slots."""
-    roll, run = WorkerDirectory(), harness.get_run(harness.submit({"a": job()}))
-    roll.record_heartbeat(make_job_worker("a", slots=6).heartbeat(), harness.now)
+    run = harness.get_run(harness.submit({"a": job()}))
+    worker = WorkerRow.from_heartbeat(make_job_worker("a", slots=6).heartbeat(), harness.now)
+    harness.transact(lambda tx: tx.workers.save([worker]))
     definition = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **top})
-    plan, workers = definition.plan({}, run=get_run_context(run)), roll.list_workers(harness.now)
+    plan = definition.plan({}, run=get_run_context(run))
     return harness.transact(
         lambda tx: build_plan_view(
-            PlacementExplainer(tx, roll, workers, parse_scheduling_policy({}), harness.now), definition, plan, run, []
+            PlacementExplainer(tx, parse_scheduling_policy({}), harness.now), definition, plan, run, []
         )
     )
 

@@ -17,7 +17,6 @@ from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import ARRIVAL_WINDOW
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
 from warrener_services.gateway.explain.placement import PlacementExplainer
-from warrener_services.gateway.registries import WorkerDirectory
 
 
 def two_workers(**file: Any) -> ClusterHarness:
@@ -152,18 +151,16 @@ def test_why_counts_tasks_ahead_in_all_queues_served_by_same_workers() -> None:
 
 
 def test_why_names_task_that_holds_reservation(harness: SchedulerHarness) -> None:
-    worker, roll = make_job_worker("a", slots=2), WorkerDirectory()
+    worker = make_job_worker("a", slots=2)
     harness.add_workers(worker)
     harness.start_job(worker)
     heavy = harness.submit({"heavy": job(slots=2)})
     light = harness.submit({"light": job()})
     harness.advance(seconds=1)
-    roll.record_heartbeat(worker.heartbeat(), harness.now)
-    roll.record_demand([hint for hint in harness.hints if isinstance(hint, SchedulerDemand)][-1], harness.now)
+    harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
+    demands = [(hint, harness.now) for hint in harness.hints if isinstance(hint, SchedulerDemand)][-1:]
     task, run, file = harness.get_task(light), harness.get_run(light), parse_scheduling_policy({})
     description = harness.transact(
-        lambda tx: PlacementExplainer(tx, roll, roll.list_workers(harness.now), file, harness.now).explain_placement(
-            task, run
-        )
+        lambda tx: PlacementExplainer(tx, file, harness.now, demands).explain_placement(task, run)
     )
     assert f"capacity on a is reserved for heavy of run {heavy}" in description

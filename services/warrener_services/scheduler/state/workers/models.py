@@ -18,10 +18,10 @@ from datetime import datetime, timedelta
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
+from warrener.db.rows.workers import WorkerRow
 from warrener.messages.dispatches import SlotLimit
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
 from warrener.scheduling.placement.costs import AttributeValue
-from warrener.workflow.worker_matching import get_worker_attributes
 
 NO_SLOT_LIMIT = SlotLimit()
 
@@ -47,6 +47,8 @@ class WorkerRecord:
     withheld: int
     applied_limit: int | None
     """The slot limit that the worker is applying. `limit` is the one that it should apply."""
+    row: WorkerRow
+    """The heartbeat in the form in which the `workers` table stores it."""
     limit: SlotLimit = NO_SLOT_LIMIT
     free: int = 0
     """The number of slots that the worker reported as free, across all task queues and schedulers."""
@@ -59,8 +61,6 @@ class WorkerRecord:
 
     dedicated: frozenset[str] = frozenset()
     digest: str = ""
-    reported_attributes: HostAttributes | None = None
-    """The host attributes that the worker reported for the current `digest`."""
     attributes: Mapping[str, AttributeValue] = field(default_factory=dict)
     """All attributes that task requirements can refer to."""
     cached: Mapping[str, int] = field(default_factory=dict)
@@ -68,18 +68,14 @@ class WorkerRecord:
     speed: float = 1.0
 
     @property
+    def reported_attributes(self) -> HostAttributes | None:
+        """The host attributes that the worker reported for the current `digest`."""
+        return self.row.attributes
+
+    @property
     def has_attributes(self) -> bool:
         """Whether the worker's attributes are known, or it has none."""
         return self.reported_attributes is not None or not self.digest
-
-    def update_attributes(self, heartbeat: Heartbeat, previous: WorkerRecord | None, speed: float) -> None:
-        """Update the worker's attributes, dedications, cached inputs, load and speed from a heartbeat."""
-        self.reported_attributes = heartbeat.attributes or (
-            previous.reported_attributes if previous is not None and previous.digest == heartbeat.digest else None
-        )
-        self.digest, self.dedicated, self.cached = heartbeat.digest, frozenset(heartbeat.dedicated), heartbeat.cached
-        self.load, self.speed = (0.0, 1.0) if heartbeat.detached_jobs else (heartbeat.load, speed)
-        self.attributes = get_worker_attributes(heartbeat, self.reported_attributes, self.speed)
 
     def get_last_heartbeat(self, instance_id: str) -> datetime:
         """Return the time of an instance's last heartbeat, or the earliest likely time if the instance is unknown."""

@@ -11,9 +11,11 @@ from operator import attrgetter
 from warrener.core.ids import RunId
 from warrener.core.kinds import SITE_BOUND_KINDS
 from warrener.core.run_states import parse_site_name
-from warrener.core.task_queues import TaskQueue, get_kind_queues, get_worker_queue
+from warrener.core.task_queues import TaskQueue, get_worker_queue
+from warrener.db.rows.workers import WorkerRow
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
+from warrener.workflow.worker_matching import get_worker_attributes
 from warrener_services.scheduler.state.workers.hosts import HostRestrictions, HostSpeedTracker
 from warrener_services.scheduler.state.workers.models import DuplicateNameDetector, WorkerRecord
 from warrener_services.scheduler.state.workers.site_directories import SiteDirectoryTracker
@@ -54,7 +56,8 @@ class WorkerRegistry:
         self._returned: dict[str, tuple[datetime, datetime]] = {}
         """The members that gossip reports as alive again, each with the times of its failure and its return."""
         self._unresponsive_at: dict[str, datetime] = {}
-        self._left_at: dict[str, datetime] = {}
+        self._left: dict[str, WorkerRow] = {}
+        """The last heartbeats of the workers that shut down cleanly."""
         self._closed: set[str] = set()
         self._open_hosts: dict[TaskQueue, set[str]] = {}
         self._open_hosts_at: datetime | None = None
@@ -84,7 +87,7 @@ class WorkerRegistry:
         }
         self._returned = {name: times for name, times in self._returned.items() if now - times[1] < HEARTBEAT_TTL}
         self.dedications = {dedication for worker in self for dedication in worker.dedicated}
-        self._left_at = {name: at for name, at in self._left_at.items() if now - at < max_silence}
+        self._left = {name: row for name, row in self._left.items() if now - row.last_heartbeat_at < max_silence}
 
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> bool:
         """Add, update or remove a worker according to its heartbeat, and return whether it is now registered."""
@@ -101,41 +104,62 @@ class WorkerRegistry:
             self.duplicates.record_shutdown(heartbeat.worker)
             if known is not None and known.instance_id == heartbeat.instance_id:
                 self._remove(heartbeat.worker)
-                self._left_at[heartbeat.worker] = now
-                while len(self._left_at) > self.max_workers:
-                    del self._left_at[next(iter(self._left_at))]
+                self._left[heartbeat.worker] = self._build_row(heartbeat, known, now)
+                while len(self._left) > self.max_workers:
+                    del self._left[next(iter(self._left))]
             return False
         if known is None and not self._has_capacity(now):
             self.rejected_count += 1
             return False
         if self.site_directories.record(heartbeat.site, heartbeat.site_dir_id, heartbeat.host, now):
             self._update_locations(heartbeat.site)
-        worker = WorkerRecord(
-            heartbeat.worker,
-            heartbeat.instance_id,
-            heartbeat.seq,
-            heartbeat.task_kind,
-            get_kind_queues(heartbeat.task_kind, heartbeat.apps),
-            self.site_directories.get_location(heartbeat.site, heartbeat.site_dir_id),
-            heartbeat.host,
-            heartbeat.member,
-            0,
-            heartbeat.state,
-            now,
-            heartbeat.slots,
-            heartbeat.withheld,
-            heartbeat.limit,
-            free=heartbeat.free,
-            isolates=heartbeat.supports_isolation,
-            jobs_outlive_worker=heartbeat.detached_jobs,
-            directory_id=heartbeat.site_dir_id,
-        )
-        worker.update_attributes(heartbeat, known, self.speeds.get_speed(worker.kind, worker.host))
+        worker = self._build_record(heartbeat, known, now)
         self._put(worker, known)
         self._apply_restriction(worker, now)
         if worker.limit.slots != worker.applied_limit:
             self.restrictions.is_stale = True
         return True
+
+    def _build_record(self, heartbeat: Heartbeat, known: WorkerRecord | None, now: datetime) -> WorkerRecord:
+        row = self._build_row(heartbeat, known, now)
+        return WorkerRecord(
+            name=row.name,
+            instance_id=row.instance_id,
+            seq=heartbeat.seq,
+            kind=row.kind,
+            task_queues=row.task_queues,
+            site=self.site_directories.get_location(row.site, heartbeat.site_dir_id),
+            host=row.host,
+            member=row.member,
+            slots=0,
+            state=row.state,
+            last_heartbeat_at=now,
+            total_slots=row.slots,
+            withheld=row.withheld,
+            applied_limit=row.slot_limit,
+            row=row,
+            free=row.free,
+            isolates=heartbeat.supports_isolation,
+            jobs_outlive_worker=row.detached_jobs,
+            directory_id=heartbeat.site_dir_id,
+            dedicated=frozenset(row.dedicated),
+            digest=heartbeat.digest,
+            attributes=get_worker_attributes(row),
+            cached=row.cached,
+            load=0.0 if row.detached_jobs else row.load,
+            speed=row.speed,
+        )
+
+    def _build_row(self, heartbeat: Heartbeat, known: WorkerRecord | None, now: datetime) -> WorkerRow:
+        attributes = known.reported_attributes if known is not None and known.digest == heartbeat.digest else None
+        speed = 1.0 if heartbeat.detached_jobs else self.speeds.get_speed(heartbeat.task_kind, heartbeat.host)
+        return WorkerRow.from_heartbeat(heartbeat, now, attributes, speed)
+
+    def list_rows(self) -> list[WorkerRow]:
+        """Return the rows of the registered workers, and of those that have recently shut down."""
+        # A tick may be changing the registry in another thread. Copying a dict is atomic, and iterating over it is not.
+        workers, left = self._workers.copy(), self._left.copy()
+        return list((left | {name: worker.row for name, worker in workers.items()}).values())
 
     def _update_locations(self, site: str) -> None:
         for worker in self:
@@ -156,7 +180,7 @@ class WorkerRegistry:
             if known.task_queues != worker.task_queues:
                 self._remove(worker.name)
         self._workers[worker.name] = worker
-        self._left_at.pop(worker.name, None)
+        self._left.pop(worker.name, None)
         for task_queue in worker.task_queues:
             self._by_task_queue[task_queue][worker.name] = worker
         self.last_heartbeat_at = worker.last_heartbeat_at
@@ -293,7 +317,8 @@ class WorkerRegistry:
 
     def get_left_at(self, name: str) -> datetime | None:
         """Return when a worker shut down cleanly, or None if it has not or has restarted since."""
-        return self._left_at.get(name)
+        row = self._left.get(name)
+        return None if row is None else row.last_heartbeat_at
 
     def mark_unresponsive(self, name: str, now: datetime) -> None:
         """Record that a worker ignored a dispatch addressed to it. A worker can send heartbeats yet consume nothing."""

@@ -1,0 +1,110 @@
+"""The row type of the `workers` table, which lists the workers for everyone except the schedulers.
+
+Schedulers dispatch from their own in-memory registries. One of them copies its registry into this table, so a row only
+says what was true at `last_heartbeat_at`. Check `WorkerRow.is_silent` before believing that a worker is running.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Literal, NamedTuple, Protocol
+
+from warrener.core.ids import InstanceId, WorkerName
+from warrener.core.kinds import TaskKind
+from warrener.core.task_queues import TaskQueue, get_kind_queues
+from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
+
+WORKER_TABLE_SHARD = 0
+"""The shard whose leader writes the table."""
+WORKER_RETENTION = timedelta(hours=1)
+"""How long a worker stays listed after its last heartbeat."""
+
+
+class WorkerRow(NamedTuple):
+    """A worker as of its latest heartbeat. Fields that are not described here are copied from `Heartbeat`.
+
+    Attributes:
+        attempts: The number of attempts that the worker holds.
+        attributes: The host attributes, or None if the worker has not sent them yet.
+        speed: The measured speed of the worker's host, where 1 is the average.
+        last_heartbeat_at: When the scheduler received the heartbeat, on the database's clock.
+    """
+
+    name: WorkerName
+    instance_id: InstanceId
+    kind: TaskKind
+    apps: Sequence[str]
+    site: str
+    host: str
+    member: str | None
+    state: Literal["up", "draining", "leaving"]
+    slots: int
+    free: int
+    withheld: int
+    slot_limit: int | None
+    attempts: int
+    load: float
+    speed: float
+    disk_free_mib: int | None
+    detached_jobs: bool
+    attributes: HostAttributes | None
+    dedicated: Sequence[str]
+    standby_hosts: Sequence[str]
+    cached: Mapping[str, int]
+    last_heartbeat_at: datetime
+
+    @classmethod
+    def from_heartbeat(
+        cls, heartbeat: Heartbeat, now: datetime, attributes: HostAttributes | None = None, speed: float = 1.0
+    ) -> WorkerRow:
+        """Build a row from a heartbeat. `attributes` are used if the heartbeat does not include any."""
+        return cls(
+            name=heartbeat.worker,
+            instance_id=heartbeat.instance_id,
+            kind=heartbeat.task_kind,
+            apps=heartbeat.apps,
+            site=heartbeat.site,
+            host=heartbeat.host,
+            member=heartbeat.member,
+            state=heartbeat.state,
+            slots=heartbeat.slots,
+            free=heartbeat.free,
+            withheld=heartbeat.withheld,
+            slot_limit=heartbeat.limit,
+            attempts=heartbeat.attempt_count,
+            load=heartbeat.load,
+            speed=speed,
+            disk_free_mib=heartbeat.disk_free_mib,
+            detached_jobs=heartbeat.detached_jobs,
+            attributes=heartbeat.attributes or attributes,
+            dedicated=heartbeat.dedicated,
+            standby_hosts=heartbeat.standby_hosts,
+            cached=heartbeat.cached,
+            last_heartbeat_at=now,
+        )
+
+    @property
+    def task_queues(self) -> tuple[TaskQueue, ...]:
+        """The task queues that the worker serves."""
+        return get_kind_queues(self.kind, self.apps)
+
+    def is_silent(self, now: datetime) -> bool:
+        """Return whether the heartbeat has expired. One from the future was written before the clock was set back."""
+        return abs(now - self.last_heartbeat_at) > HEARTBEAT_TTL
+
+
+class WorkerQueries(Protocol):
+    """Queries for the `workers` table."""
+
+    def list_recent(self, now: datetime) -> list[WorkerRow]:
+        """Return the workers that sent a heartbeat within `WORKER_RETENTION`, sorted by kind and name."""
+        ...
+
+    def save(self, rows: Sequence[WorkerRow]) -> None:
+        """Store these workers, replacing any earlier rows with the same names."""
+        ...
+
+    def purge(self, now: datetime, max_rows: int) -> None:
+        """Delete the workers that are no longer listed, and the longest-silent ones beyond `max_rows`."""
+        ...

@@ -1,0 +1,76 @@
+"""Tests for `MemberRegistry`, the gateway's list of gossip members."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from warrener.api.admin import WorkerView
+from warrener.core.kinds import TaskKind
+from warrener.membership import tags
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener_services.gateway.registries import MemberRegistry
+
+NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
+
+
+WORKER = WorkerView(
+    name="job-a",
+    instance_id="b1",
+    kind="job",
+    site="local",
+    host="a",
+    member="hare-1",
+    slots=4,
+    free=3,
+    last_heartbeat_at=NOW,
+)
+
+
+def seen(status: Any = "alive", **reported: str) -> MemberInfo:
+    return MemberInfo(name="hare-1", status=status, address="10.0.0.1:7946", tags=reported)
+
+
+def tag_of(instance_id: str = "b1") -> str:
+    return tags.format_worker_tag(tags.WorkerTag(TaskKind.JOB, "up", instance_id, 2, 4, site="local", load=0.7))
+
+
+def test_worker_shows_member_status_and_time_of_last_change() -> None:
+    members = MemberRegistry()
+    members.record_update(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], is_snapshot=True), NOW)
+    alive = members.add_gossip_status(WORKER)
+    assert (alive.gossip, alive.gossip_since) == ("alive", NOW)
+    assert alive.tag is not None
+    assert (alive.tag.free, alive.tag.load) == (2, 0.7)
+    later = NOW + timedelta(seconds=7)
+    members.record_update(MembershipUpdate(members=[seen("failed")]), later)
+    members.record_update(MembershipUpdate(members=[seen("failed")], is_snapshot=True), later + timedelta(seconds=9))
+    failed = members.add_gossip_status(WORKER)
+    assert (failed.gossip, failed.gossip_since, failed.state) == ("failed", later, "up")
+
+
+def test_tag_of_previous_worker_instance_is_ignored() -> None:
+    members = MemberRegistry()
+    members.record_update(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(instance_id="b0")})]), NOW)
+    assert members.add_gossip_status(WORKER).tag is None
+
+
+def test_failed_member_is_listed_with_its_workers_for_one_day() -> None:
+    members = MemberRegistry()
+    members.record_update(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], is_snapshot=True), NOW)
+    members.record_update(MembershipUpdate(members=[seen("failed")]), NOW)
+    (member,) = members.list(NOW + timedelta(hours=23))
+    assert (member.status, member.workers) == ("failed", ["job-a"])
+    assert members.list(NOW + timedelta(hours=25)) == []
+    members.record_update(MembershipUpdate(members=[], is_snapshot=True), NOW)
+    assert members.list(NOW) == []
+
+
+def test_query_only_member_is_flagged() -> None:
+    members = MemberRegistry()
+    seen = [MemberInfo(name="a", status="alive"), MemberInfo(name="find-b", status="alive", tags={"query-only": "1"})]
+    members.record_update(MembershipUpdate(members=seen, is_snapshot=True), NOW)
+    assert [(member.name, member.is_query_only) for member in members.list(NOW)] == [
+        ("a", False),
+        ("find-b", True),
+    ]
