@@ -22,6 +22,7 @@ from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
 from warrener_services.gossip.alerting.delays import DelayMonitor, DelayThresholds
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -41,14 +42,29 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
     rows = [
         TaskRow(
             **{
-                "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "workflow": "w",
+                "run": run,
+                "n": n,
+                "shard": 1,
+                "name": f"t{n}",
+                "kind": "job",
+                "workflow": "w",
                 "scheduling_key": SchedulingKey(TaskQueue("job")),
-                "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NEVER,
-                "fanout": 0, "state": TaskState.READY, "unmet_needs": 0, "level": 5, "ready_at": NOW, **task,
+                "spec": "{}",
+                "templated": False,
+                "policy": parse_policy("{}"),
+                "priority": 4,
+                "slots": 1,
+                "deadline_at": NEVER,
+                "fanout": 0,
+                "state": TaskState.READY,
+                "unmet_needs": 0,
+                "level": 5,
+                "ready_at": NOW,
+                **task,
             }
         )
         for n in range(number)
-    ]  # fmt: skip
+    ]
     row = RunRow(run, 1, "ada", str(run), "w", "d", "{}", None, None, "running", NOW, number, number)
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row], new_tasks=rows)))
     return run
@@ -141,7 +157,9 @@ async def test_backlog_alert_repeats_periodically_and_resolves_at_half_threshold
 
 
 async def test_predicted_deadline_miss_is_reported_once_and_resolves_with_run(store: SqlStore) -> None:
-    run = await add(store, 3, deadline_at=NOW + timedelta(minutes=9), policy='{"expected_duration_s":600}')
+    run = await add(
+        store, 3, deadline_at=NOW + timedelta(minutes=9), policy=parse_policy('{"expected_duration_s":600}')
+    )
     watch = watching(store)
     assert await poll_and_store(watch, store) == [("deadline-at-risk", run, False)]
     assert await poll_and_store(watch, store, minutes=1) == []

@@ -7,7 +7,7 @@ the table as a diagram.
 
 from __future__ import annotations
 
-from enum import StrEnum
+from enum import IntFlag, StrEnum
 
 from warrener.core.errors import IllegalTransitionError
 
@@ -53,6 +53,15 @@ class Transition(StrEnum):
     SKIP = "skip"  # The run takes another branch.
     UPSTREAM_FAIL = "upstream_fail"
     REOPEN = "reopen"  # A user retries the run.
+
+
+class TaskFlag(IntFlag):
+    """Facts about a task that the scheduler records in addition to its state. The values are stored."""
+
+    NONE = 0
+    OUTDATED = 1  # The task started before its run was revised. The revision takes effect when the task runs again.
+    ABORTED_RUN = 2  # The task has aborted its run through `abort_on`, and the abort is still in effect.
+    SURVIVES_WORKER = 4  # The attempt keeps running without its worker and without a lease, as a batch job does.
 
 
 TAKEN_OUT = "removed from the workflow"

@@ -16,7 +16,7 @@ counter. The tasks of a run have only one writer at a time, so their change numb
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime
 from functools import lru_cache
@@ -149,6 +149,8 @@ _TASK_CHANGES = (
     "queued_at",
     "first_attempt",
     "requeues",
+    "flags",
+    "base_urgency",
 )
 
 
@@ -156,14 +158,23 @@ _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
 _BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
+_FLAG_COLUMNS = ("flags", "base_urgency")
 _MAP_CHANGES = ("size", "created", "ended", "failed", "is_open")
 _SPEC_COLUMNS = (
-    "spec", "templated", "kind", "policy", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
+    "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip
 """Columns that are written only when a task's spec or its whole definition has changed."""
 _REVISION_COLUMNS = ("digest", "params", "priority", "groups")
 """Columns that are written only when a run has been revised."""
 _COALESCED_COLUMNS = frozenset({"scheduling_key", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
+_COLUMN_DEFAULTS = {"project": DEFAULT_PROJECT, "flags": 0}
+"""The defaults of the sparse columns that cannot be NULL."""
+_TASK_ATTRIBUTES = {
+    "policy": "policy.text",
+    "groups": "policy.groups_text",
+    "base_urgency": "base_urgency_text",
+}
+"""The attributes of `TaskRow` that hold the stored form of a column, where their names differ."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)  # Instances are hashed by identity, for use as cache keys.
@@ -214,7 +225,7 @@ class _TableEdit:
 
 
 def _is_all_default(column: Sequence[Any], name: str) -> bool:
-    return column.count(DEFAULT_PROJECT if name == "project" else None) == len(column)
+    return column.count(_COLUMN_DEFAULTS.get(name)) == len(column)
 
 
 def _build_outbox_values(entry: tuple[int, Message]) -> tuple[Any, ...]:
@@ -226,11 +237,20 @@ def _build_outbox_values(entry: tuple[int, Message]) -> tuple[Any, ...]:
 
 
 _get_task_change_values = attrgetter(
-    "row.run", "row.n", "old_state", "old_attempt", *(f"row.{name}" for name in _TASK_CHANGES)
+    "row.run",
+    "row.n",
+    "old_state",
+    "old_attempt",
+    *(f"row.{_TASK_ATTRIBUTES.get(name, name)}" for name in _TASK_CHANGES),
 )
 
 
-_get_spec_values = attrgetter(*_SPEC_COLUMNS)
+def _build_task_getter(columns: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
+    """Return a getter for the values of these columns of a task."""
+    return attrgetter(*(_TASK_ATTRIBUTES.get(name, name) for name in columns))
+
+
+_get_spec_values = _build_task_getter(_SPEC_COLUMNS)
 _NO_SPEC = (None,) * len(_SPEC_COLUMNS)
 
 
@@ -302,8 +322,14 @@ _EDITS = (
         "insert",
         tasks,
         _TASK_COLUMNS,
-        attrgetter(*_TASK_COLUMNS),
-        sparse=(_WORKER_COLUMNS + _RESULT_COLUMNS + _FAILURE_COLUMNS, ("project",), _BRANCH_COLUMNS, ("parent",)),
+        _build_task_getter(_TASK_COLUMNS),
+        sparse=(
+            _WORKER_COLUMNS + _RESULT_COLUMNS + _FAILURE_COLUMNS,
+            ("project",),
+            _BRANCH_COLUMNS,
+            _FLAG_COLUMNS,
+            ("parent",),
+        ),
     ),
     _build_insert_edit("needs", needs, tuple, sparse=(("condition",),)),
     _TableEdit(
@@ -320,6 +346,7 @@ _EDITS = (
             _RESULT_COLUMNS,
             _FAILURE_COLUMNS,
             _BRANCH_COLUMNS,
+            _FLAG_COLUMNS,
             _SPEC_COLUMNS,
         ),
     ),
@@ -495,9 +522,9 @@ def _build_update(edit: _TableEdit, given: Sequence[str], arrays: str) -> str:
     values = [f"v{index}" for index in range(len(given))]
     pairs = list(zip(given, values, strict=True))
     condition = " AND ".join(f't."{name}" = {value}' for name, value in pairs[: edit.guards])
-    null_columns = [(name, "NULL") for name in edit.columns if name not in given and name not in _COALESCED_COLUMNS]
+    omitted = [(name, "DEFAULT") for name in edit.columns if name not in given and name not in _COALESCED_COLUMNS]
     changed = _format_assignments(
-        [*pairs[edit.guards :], *null_columns, *edit.get_change_number_column(_NEXT_CHANGE).items()], "t"
+        [*pairs[edit.guards :], *omitted, *edit.get_change_number_column(_NEXT_CHANGE).items()], "t"
     )
     return (
         f"UPDATE {edit.table.name} AS t SET {changed} FROM unnest({arrays}) AS v ({', '.join(values)}) WHERE "

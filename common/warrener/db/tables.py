@@ -319,7 +319,9 @@ tasks = Table(
     Column("workflow", Text, nullable=False),
     Column("spec", Text, nullable=False),
     Column("templated", Boolean, nullable=False),
-    Column("policy", Text, nullable=False),
+    Column("policy", Text, nullable=False),  # A `TaskPolicy`, as JSON. Only a revision of the run changes it.
+    # The task's groups, as a JSON list. They are copied from the policy, so that queries can select tasks by group.
+    Column("groups", Text, nullable=False, server_default=text("'[]'")),
     Column("priority", SmallInteger, nullable=False),
     Column("slots", Integer, nullable=False),
     Column("deadline_at", DeadlineTimestamp, nullable=False),
@@ -350,6 +352,8 @@ tasks = Table(
     Column("excused", Boolean),  # Whether the run may succeed although this task failed.
     Column("first_attempt", Integer),  # Earlier attempts did different work and are never resumed. NULL means 1.
     Column("parent", Integer),  # The task number of the map, if this task is a map item.
+    Column("flags", SmallInteger, nullable=False, server_default=text("0")),  # A combination of `TaskFlag` values.
+    Column("base_urgency", Text),  # The task's own `Urgency` as JSON, while it inherits a higher one.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),

@@ -34,9 +34,10 @@ from warrener.core.kinds import TaskKind
 from warrener.core.validation import find_non_json
 from warrener.db.rows.retention import ArchiveRow
 from warrener.fs.safe_io import MAX_INPUT_BYTES, get_filesystem_time_s, read_lines_limited
+from warrener.scheduling.task_policy import parse_policy
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
-from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.spec.policy import validate_stored_policy
 
 _GZIP_HEADER = b"\x1f\x8b\x08"
 _GZIP_WBITS = 16 + zlib.MAX_WBITS
@@ -371,7 +372,7 @@ def _validate_run_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _validate_task_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    parse_policy(row["policy"])
+    validate_stored_policy(parse_policy(row["policy"]))
     TaskKind(row["kind"])
     if not isinstance(json.loads(row["spec"]), dict):  # The worker validates the spec's fields, as it always does.
         raise TypeError("its task spec is not a JSON object")

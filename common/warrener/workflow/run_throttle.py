@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from warrener.core.ids import RunId
 from warrener.core.kinds import TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.spec.policy import has_flag, parse_policy
 
 _ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
 
@@ -58,7 +57,7 @@ class RunThrottle:
         return throttle
 
     def add_active(self, row: TaskRow, delta: int) -> None:
-        for group in _get_groups(row):
+        for group in row.policy.groups:
             self.active[group] += delta
 
     def update_lent(self, run: RunId, child: RunThrottle) -> int:
@@ -72,15 +71,10 @@ class RunThrottle:
 
     def get_capacity(self, row: TaskRow) -> float:
         """Return how many more tasks in the same groups as this task may become active."""
-        bounded = (self.limits[group] - self.active[group] for group in _get_groups(row) if group in self.limits)
+        bounded = (self.limits[group] - self.active[group] for group in row.policy.groups if group in self.limits)
         return min(bounded, default=math.inf)
 
     @property
     def full_groups(self) -> list[str]:
         """The groups that have reached their limit."""
         return [group for group, limit in self.limits.items() if self.active[group] >= limit]
-
-
-def _get_groups(row: TaskRow) -> Sequence[str]:
-    # A corrupt policy is treated as having no groups.
-    return parse_policy(row.policy).groups if has_flag(row.policy, "groups") else ()

@@ -37,9 +37,9 @@ from warrener.messages.base import NameText
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, parse_limit_uses
 from warrener.scheduling.ordering import DEFAULT_SHARE_KEY
 from warrener.scheduling.retries import Duration, PositiveDuration, RetryPolicy
+from warrener.scheduling.task_policy import QueueOrder
 from warrener.workflow.planning.plan import RunContext, RunPlan, TaskPlan, add_limits
 from warrener.workflow.spec.base import SpecModel, validate_model
-from warrener.workflow.spec.policy import QueueOrder
 from warrener.workflow.spec.task import ClassName, LimitList
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.requirements import parse_requirement
@@ -342,7 +342,7 @@ def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> Ru
     cache: dict[object, dict[str, Any]] = {}
     tasks = []
     for task in plan.tasks:
-        key = task.scheduling_key, task.priority, task.policy_json, task.explicit_fields
+        key = task.scheduling_key, task.priority, task.policy, task.explicit_fields
         if key not in cache:
             cache[key] = _get_class_overrides(task, run, rule, scheduling_policy)
         tasks.append(replace(task, **cache[key]))
@@ -393,8 +393,7 @@ def _get_class_overrides(
         [] if scheduling_policy.get_quota(run.owner).max_running is None else [LimitUse(QUOTA_PREFIX + run.owner, 1)]
     )
     key = add_limits(task.scheduling_key, [*_merge_class_limits(task, fields), *quota])
-    text = policy.model_dump_json(exclude_defaults=True)
-    return {"scheduling_key": key, "priority": priority, "policy": policy, "policy_json": text}
+    return {"scheduling_key": key, "priority": priority, "policy": policy}
 
 
 def _merge_class_limits(task: TaskPlan, fields: TaskClassSpec) -> Iterator[LimitUse]:

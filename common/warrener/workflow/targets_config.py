@@ -63,6 +63,7 @@ from warrener.core.validation import (
 from warrener.db.base import Transaction
 from warrener.plugins import PluginError
 from warrener.scheduling.retries import format_duration
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import MAX_PLAN_BYTES, RunPlan, TaskPlan
 from warrener.workflow.planning.target_settings import (
@@ -74,7 +75,6 @@ from warrener.workflow.planning.target_settings import (
 )
 from warrener.workflow.spec.base import NameRule, SpecModel, validate_model, validate_name
 from warrener.workflow.spec.kinds import APPLICATION_NAME_REGEX, ResourcesSpec, validate_batch_option
-from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 MAX_TARGETS_FILE_BYTES = 256 * 1024
@@ -453,16 +453,14 @@ class _TargetApplier:
     defer_errors: bool
     problems: list[Problem] = field(default_factory=list)
     _task_cache: dict[tuple[int, int], TaskPlan] = field(default_factory=dict)
-    _policy_cache: dict[tuple[int, str, float], tuple[TaskPolicy, str]] = field(default_factory=dict)
+    _policy_cache: dict[tuple[int, str, float], TaskPolicy] = field(default_factory=dict)
 
     def apply(self, task: TaskPlan) -> TaskPlan:
         """Return the plan of a job with its target's settings applied."""
         key = (id(task.spec), id(task.policy))
         cached = self._task_cache.get(key)
         if cached is not None:
-            return replace(
-                task, spec=cached.spec, spec_json=cached.spec_json, policy=cached.policy, policy_json=cached.policy_json
-            )
+            return replace(task, spec=cached.spec, spec_json=cached.spec_json, policy=cached.policy)
         found: list[Problem] = []
         result = task if len(self.problems) > MAX_PROBLEMS else self._apply_uncached(task, found)
         if not found:
@@ -481,15 +479,14 @@ class _TargetApplier:
             spec = {**task.spec, "target_settings": settings._asdict()}
         else:
             spec = apply_target_settings(task.spec, settings, ("tasks", task.name, "job"), problems)
-        policy, policy_text = self._get_policy(task, settings.target)
-        return replace(task, spec=spec, spec_json=dump_json(spec), policy=policy, policy_json=policy_text)
+        return replace(task, spec=spec, spec_json=dump_json(spec), policy=self._get_policy(task, settings.target))
 
-    def _get_policy(self, task: TaskPlan, name: str) -> tuple[TaskPolicy, str]:
+    def _get_policy(self, task: TaskPlan, name: str) -> TaskPolicy:
         extra_s = get_extra_time_s(task.spec.get("template", task.spec))
         key = (id(task.policy), name, extra_s)
         if key not in self._policy_cache:
-            policy = _apply_target_policy(task.policy, self.config.get_target(name) or TargetSpec(), extra_s)
-            self._policy_cache[key] = policy, policy.model_dump_json(exclude_defaults=True)
+            target = self.config.get_target(name) or TargetSpec()
+            self._policy_cache[key] = _apply_target_policy(task.policy, target, extra_s)
         return self._policy_cache[key]
 
 

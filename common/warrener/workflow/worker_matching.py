@@ -18,8 +18,8 @@ from warrener.db.rows.workers import WorkerRow
 from warrener.scheduling.limits import parse_limit_uses
 from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, explain_mismatch
 from warrener.scheduling.placement.resources import MIB, ResourceVector, get_required_resources
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.plan import TaskPlan
-from warrener.workflow.spec.policy import TaskPolicy, parse_policy
 from warrener.workflow.templates.requirements import BUILT_IN_ATTRIBUTES, SIZE_ATTRIBUTES, parse_requirement
 
 _BOOLEAN_LABELS = {"": True, "true": True, "false": False}
@@ -101,14 +101,14 @@ def build_dedication_selectors(task_class: str, owner: str, project: str) -> fro
 
 def list_enclosing_workflows(row: TaskRow) -> tuple[str, ...]:
     """Return the name of a task's workflow, followed by the names of the enclosing workflows."""
-    return row.workflow, *parse_policy(row.policy).outer_workflows
+    return row.workflow, *row.policy.outer_workflows
 
 
 def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
     """Return the (type, name) pairs with which a task can be paused."""
     return [
         *(("workflow", name) for name in list_enclosing_workflows(row)),
-        ("class", parse_policy(row.policy).task_class), ("kind", row.kind),
+        ("class", row.policy.task_class), ("kind", row.kind),
         ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in parse_limit_uses(row.limits)),
     ]  # fmt: skip
 

@@ -11,7 +11,6 @@ from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s, stopped_cpu_cloc
 from warrener.db.base import RestorePoint
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.signing import SchedulerKeys
-from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.state.workers.registry import DEFAULT_MAX_WORKERS
 
 _ATTEMPTS_PER_RESTORE = 100
@@ -57,7 +56,7 @@ class SchedulerConfig:
         return max(row.attempt, self.restored.number * _ATTEMPTS_PER_RESTORE) + 1
 
     def get_lease(self, row: TaskRow) -> timedelta:
-        lease_s = parse_policy(row.policy).lease_s
+        lease_s = row.policy.lease_s
         return self.lease if lease_s is None else timedelta(seconds=lease_s)
 
 

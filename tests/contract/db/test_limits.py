@@ -19,6 +19,7 @@ from warrener.db.rows.limits import (
 )
 from warrener.scheduling.limits import LimitAllocation
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
 
 
 async def test_limit_replaces_previous_one(store: Store) -> None:
@@ -128,7 +129,9 @@ async def test_runs_are_found_by_concurrency_key(store: Store) -> None:
 
 async def test_tasks_are_found_by_queue_position_and_by_worker(store: Store) -> None:
     ready = [make_task_row(RUN, n, level=5 - n) for n in range(3)]
-    done = make_task_row(RUN, 3, state=TaskState.SUCCEEDED, worker="a", policy='{"together":{"by":"host"}}')
+    done = make_task_row(
+        RUN, 3, state=TaskState.SUCCEEDED, worker="a", policy=parse_policy('{"together":{"by":"host"}}')
+    )
     await insert_tasks(store, *ready, done, make_task_row(RUN, 4, state=TaskState.RUNNING, worker="a"))
     assert await store.read(
         lambda tx: [len(tx.tasks.list_ahead_of(row, [row.scheduling_key], 9)) for row in ready]

@@ -14,7 +14,9 @@ from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import DefinitionRow
 from warrener.db.rows.tasks import ChangeCursor, TaskChange, TaskFilter, TaskStateCount
+from warrener.db.scheduling_keys import encode_scheduling_key
 from warrener.db.tables import restore_points, tasks
+from warrener.scheduling.task_policy import parse_policy
 
 
 async def page(store: Store, **which: Any) -> tuple[list[int], int | None]:
@@ -45,10 +47,12 @@ async def test_pages_follow_each_other_without_gaps(store: Store) -> None:
 async def test_group_contains_tasks_that_name_it_or_current_items_of_map(store: Store) -> None:
     policies = ['{"group":"a%"}', '{"groups":["","A%"]}', '{"group":damaged']
     items = [
-        make_task_row(RUN, n, parent=0, policy=policies[0], started_at=NOW + n * DAY, finished_at=NOW + n * DAY)
+        make_task_row(
+            RUN, n, parent=0, policy=parse_policy(policies[0]), started_at=NOW + n * DAY, finished_at=NOW + n * DAY
+        )
         for n in (3, 4, 5)
     ]
-    named = [make_task_row(RUN, n, policy=policy) for n, policy in enumerate(policies)]
+    named = [make_task_row(RUN, n, policy=parse_policy(policy)) for n, policy in enumerate(policies)]
     await write(store, new_tasks=[*named, *items], new_maps=[MapRow(RUN, 0, 1, first=4, size=2)])
     members = {"": [0, 1, 2, 4, 5], "a%": [0, 4, 5], "A%": [1], "t0": [4, 5]}
     groups = await store.read(lambda tx: tx.tasks.count_by_group(RUN))
@@ -75,7 +79,12 @@ async def test_change_numbers_increase_across_shard_leaders(store: Store) -> Non
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_task_inserted_without_change_number_can_be_read_and_updated(store: Store) -> None:
-    row = {column.name: getattr(make_task_row(RUN), column.name) for column in tasks.c if column.name != "changed"}
+    task = make_task_row(RUN)
+    required = (column.name for column in tasks.c if not column.nullable and column.server_default is None)
+    row = {name: getattr(task, name) for name in required} | {
+        "policy": task.policy.text,
+        "scheduling_key": encode_scheduling_key(task.scheduling_key),
+    }
     await store._run(lambda connection: connection.execute(insert(tasks), row), "transact")
     assert (await page(store), (await last(store)).number) == (([0], None), 0)
     await write(store, tasks=failing(0))

@@ -17,6 +17,7 @@ from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.rows.tasks import AttemptRow, TaskChange, TaskRow, UsageRow
 from warrener.scheduling.ordering import NEVER, TaskSortKey, get_aged_level, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
 
 
 @pytest.mark.parametrize("projects", [["default"], ["flora"], ["default", "flora"]])
@@ -235,8 +236,8 @@ async def test_held_tasks_are_those_waiting_only_for_capacity(store: Store) -> N
     await insert_tasks(
         store,
         make_task_row(RUN, 0, **waiting),
-        make_task_row(RUN, 1, **waiting, policy='{"groups":["a_b"]}'),
-        make_task_row(RUN, 2, **waiting, policy='{"groups":["aXb"]}'),
+        make_task_row(RUN, 1, **waiting, policy=parse_policy('{"groups":["a_b"]}')),
+        make_task_row(RUN, 2, **waiting, policy=parse_policy('{"groups":["aXb"]}')),
         make_task_row(RUN, 3, state=TaskState.WAITING, unmet_needs=1),
         make_task_row(RUN, 4, **waiting, due_at=NOW),
         make_task_row(RUN, 5, state=TaskState.READY),

@@ -8,11 +8,11 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import dump_json
+from warrener.scheduling.task_policy import parse_policy
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
 from warrener.workflow.planning.unresolved_spec import resolve_spec
 from warrener.workflow.spec.kinds import JobSpec
-from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.targets_config import (
     EMPTY_TARGETS_CONFIG,
     apply_targets,
@@ -73,8 +73,8 @@ def test_application_can_be_defined_for_default_target(target):
 def test_target_defaults_fill_unset_resources():
     task = planned({"argv": ["a"], "target": "hpc", "resources": {"cpus": 4}})
     assert task.spec["resources"] == {"cpus": 4, "memory": 2 * GIB}
-    assert parse_policy(task.policy_json).timeout_s == 3600
-    assert task.policy == parse_policy(task.policy_json)
+    assert task.policy.timeout_s == 3600
+    assert task.policy.model_dump() == parse_policy(task.policy.text).model_dump()
 
 
 def test_plan_is_unchanged_without_targets_file():
@@ -197,7 +197,7 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
 def test_retry_growth_stops_at_maximum_of_target():
     retry = {"count": 9, "grow": {"memory": "4x", "timeout": "10x"}}
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "8GiB"}}
-    policy = parse_policy(planned(job, timeout="1h", retry=retry).policy_json)
+    policy = parse_policy(planned(job, timeout="1h", retry=retry).policy.text)
     tries = [frozenset({"oom"})] * 3
     assert [policy.retry.compute_amount("memory", 8 * GIB, tries[:n]) for n in range(4)] == [
         8 * GIB,

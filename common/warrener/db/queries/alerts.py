@@ -34,6 +34,7 @@ from warrener.db.tables import (
     tasks,
 )
 from warrener.scheduling.alerts import Alert, Severity
+from warrener.scheduling.task_policy import parse_policy
 
 _ALERT_FIELDS = tuple(field.name for field in fields(Alert))
 _SEVERITIES = frozenset(Severity)
@@ -195,7 +196,10 @@ class SqlOverdueQueries:
         rows = self._connection.execute(
             query.where(tasks.c.run == run, tasks.c.finished_at.is_(None), tasks.c.parent.is_(None))
         )
-        found = {row.n: UnfinishedTask(row.name, row.policy, row.deadline_at, row.started_at, []) for row in rows}
+        found = {
+            row.n: UnfinishedTask(row.name, parse_policy(row.policy), row.deadline_at, row.started_at, [])
+            for row in rows
+        }
         edges = select(needs.c.n, needs.c.upstream).where(needs.c.run == run, needs.c.condition.is_(None))
         for n, upstream in self._connection.execute(edges.limit(_MAX_TASKS)):
             if n in found and upstream in found:

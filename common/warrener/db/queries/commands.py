@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, Connection, Integer, Select, Table, bindpa
 from warrener.core.ids import RunId
 from warrener.db.batch_parameters import build_text_parameter
 from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
-from warrener.db.rows.commands import AuditEntry, RunCommand
+from warrener.db.rows.commands import TICKET_FIELD, AuditEntry, RunCommand, parse_detail
 from warrener.db.rows.runs import RunExclusion
 from warrener.db.tables import IS_PENDING, audit_entries, run_commands, runs
 
@@ -41,8 +41,9 @@ class SqlCommandQueries:
 
         def read(table: Table, row_type: type[T]) -> list[T]:
             query = select(*(table.c[field.name] for field in fields(row_type)))
-            query = query.join(bound.table, table.c.run == bound.table.c.text).where(table.c.detail.contains(ticket))
-            return [row_type(*row) for row in self._connection.execute(query, bound.bind((one,) for one in runs))]
+            query = query.join(bound.table, table.c.run == bound.table.c.text).where(table.c.detail.is_not(None))
+            rows = self._connection.execute(query, bound.bind((one,) for one in runs))
+            return [row_type(*row) for row in rows if parse_detail(row.detail).get(TICKET_FIELD) == ticket]
 
         # Read the commands first, so that a command executed in between is seen twice instead of being missed.
         return read(run_commands, RunCommand), read(audit_entries, AuditEntry)

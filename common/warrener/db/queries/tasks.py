@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import fields
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
-from pydantic import BaseModel
+from pydantic import TypeAdapter
 from sqlalchemy import (
     ColumnElement,
     Connection,
@@ -31,7 +30,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.ids import RunId, TaskRef, WorkerName
 from warrener.core.kinds import MAP_GROUP_SUFFIX
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
 from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition, build_text_parameter
 from warrener.db.queries import ready_queues
 from warrener.db.queries.maps import IS_REPLACED
@@ -39,6 +38,7 @@ from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.runs import RunExclusion
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
+    URGENCY_ADAPTER,
     AttemptRow,
     ChangeCursor,
     RunTimeRow,
@@ -64,16 +64,16 @@ from warrener.db.tables import (
 from warrener.db.tables import shards as all_shards
 from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
 
 _COLUMN_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
 _KEY_INDEX = _COLUMN_NAMES.index("scheduling_key")
 _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
 _LIST_COLUMNS = (*(literal_column("''") if one is tasks.c.spec else one for one in _SMALL_COLUMNS), tasks.c.message)
-_GROUP_POLICY = literal_column("""CASE WHEN policy LIKE '%"group%' THEN policy END""", Text)
-"""A task's policy, or NULL if it cannot name a group. A run has few distinct policies, and only those are read."""
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _STATES = {state.value: state for state in TaskState}
+_GROUPS_ADAPTER = TypeAdapter(list[str])
 _DISPLAY_ORDER = (
     TaskState.FAILED,
     TaskState.EXPIRED,
@@ -94,9 +94,6 @@ _IS_VISIBLE_WHEN_COLLAPSED = or_(
 )
 _OPEN_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.CANCELLING})
 _STARTED_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.WAITING})
-
-_MAX_EXCLUDED_GROUPS = 100
-"""The maximum number of full groups that a query excludes, which keeps the size of the statement bounded."""
 
 _CORRECT_READY_TIMES = text(
     "UPDATE tasks SET ready_at = ready_at - :ahead, queued_at = queued_at - :ahead, due_at = due_at - :ahead"
@@ -152,13 +149,14 @@ class SqlTaskQueries:
         return {state: number for state, number in self._connection.execute(query)}  # noqa: C416
 
     def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
-        group_columns = (tasks.c.parent, _GROUP_POLICY, tasks.c.state)
+        group_columns = (tasks.c.parent, tasks.c.groups, tasks.c.state)
         query = select(*group_columns, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
         query = query.where(tasks.c.run == run, ~IS_REPLACED).group_by(*group_columns).order_by(func.min(tasks.c.n))
         names = {one.n: one.name for one in self._connection.execute(_select_maps(run))}
         found: dict[str, list[TaskStateCount]] = {"": []}
-        for parent, policy, *count in self._connection.execute(query):
-            for group in sorted({"", names.get(parent, ""), *_parse_policy_groups(policy)}):
+        for parent, groups, *count in self._connection.execute(query):
+            named = (group for group in _parse_groups(groups) if not group.endswith(MAP_GROUP_SUFFIX))
+            for group in sorted({"", names.get(parent, ""), *named}):
                 found.setdefault(group, []).append(TaskStateCount(*count))
         return found
 
@@ -181,12 +179,19 @@ class SqlTaskQueries:
 
     def _build_group_condition(self, run: RunId, group: str) -> tuple[ColumnElement[bool], dict[str, Any]]:
         """Return the condition that a task of a run belongs to a group, and its parameters."""
-        policies = self._connection.scalars(select(_GROUP_POLICY).where(tasks.c.run == run).distinct())
-        names_group, bound = build_in_texts_condition(
-            self._connection, tasks.c.policy, [p for p in policies if group in _parse_policy_groups(p)]
+        names_group, bound = self._build_in_groups_condition(
+            tasks.c.run == run, () if group.endswith(MAP_GROUP_SUFFIX) else {group}
         )
         map_number = self._connection.scalar(_select_maps(run).where(tasks.c.name == group))
         return names_group if map_number is None else or_(tasks.c.parent == map_number, names_group), bound
+
+    def _build_in_groups_condition(
+        self, scope: ColumnElement[bool], groups: Collection[str]
+    ) -> tuple[ColumnElement[bool], dict[str, Any]]:
+        """Return the condition that a task within `scope` has one of these groups, and its parameters."""
+        combinations = self._connection.scalars(select(tasks.c.groups).where(scope).distinct())
+        matching = [entry for entry in combinations if any(group in groups for group in _parse_groups(entry))]
+        return build_in_texts_condition(self._connection, tasks.c.groups, matching)
 
     def get_change_cursor(self, run: RunId) -> ChangeCursor:
         subqueries = (
@@ -215,12 +220,17 @@ class SqlTaskQueries:
     def list_held(
         self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
     ) -> Sequence[TaskRow]:
-        is_held = (tasks.c.state == TaskState.WAITING, tasks.c.unmet_needs == 0, tasks.c.due_at.is_(None))
-        names = [json.dumps(group, ensure_ascii=False) for group in full_groups[:_MAX_EXCLUDED_GROUPS]]
-        has_capacity = [~tasks.c.policy.contains(name, autoescape=True) for name in names]
-        return self._select(
-            _select_small_columns().where(_build_run_condition(run, numbers), *is_held, *has_capacity).limit(limit)
+        is_held = and_(
+            _build_run_condition(run, numbers),
+            tasks.c.state == TaskState.WAITING,
+            tasks.c.unmet_needs == 0,
+            tasks.c.due_at.is_(None),
         )
+        query = _select_small_columns().where(is_held).limit(limit)
+        if not full_groups:
+            return self._select(query)
+        is_full, bound = self._build_in_groups_condition(is_held, set(full_groups))
+        return self._parse_rows(self._connection.execute(query.where(~is_full), bound))
 
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         conditions = (tasks.c.run == ref.run, tasks.c.parent == ref.n)
@@ -242,10 +252,10 @@ class SqlTaskQueries:
         return set(map(decode_scheduling_key, self._connection.scalars(query)))
 
     def find_affinity_worker(self, run: RunId) -> WorkerName | None:
-        has_affinity = tasks.c.policy.contains('"together":{'), ~tasks.c.policy.contains('"together":{"with"')
         done = tasks.c.run == run, tasks.c.state == TaskState.SUCCEEDED, tasks.c.worker.is_not(None)
-        found: WorkerName | None = self._connection.scalar(select(tasks.c.worker).where(*done, *has_affinity).limit(1))
-        return found
+        query = select(tasks.c.worker, tasks.c.policy).where(*done).group_by(tasks.c.worker, tasks.c.policy)
+        rows = self._connection.execute(query.order_by(func.min(tasks.c.n))).all()
+        return next((worker for worker, policy in rows if parse_policy(policy).sets_affinity), None)
 
     def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
@@ -376,20 +386,12 @@ def _select_maps(run: RunId) -> Select[Any]:
     return select(tasks.c.n, tasks.c.name).where(tasks.c.run == run, tasks.c.n.in_(numbers))
 
 
-class _PolicyGroups(BaseModel):
-    """The group fields of the `policy` column. The full model, `TaskPolicy`, is in a higher layer."""
-
-    group: str | None = None
-    groups: tuple[str, ...] = ()
-
-
-def _parse_policy_groups(policy: str | None) -> Collection[str]:
-    """Return the groups that a policy names, or none if the policy is corrupt."""
+def _parse_groups(groups: str) -> Sequence[str]:
+    """Parse the `groups` column. A corrupt value names no groups."""
     try:
-        parsed = _PolicyGroups.model_validate_json(policy or "{}")
+        return _GROUPS_ADAPTER.validate_json(groups)
     except ValueError:
         return ()
-    return (*(group for group in parsed.groups if not group.endswith(MAP_GROUP_SUFFIX)), parsed.group or "")
 
 
 def _select_small_columns() -> Select[Any]:
@@ -428,11 +430,16 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
 
 
 def _to_task_row(row: Sequence[Any]) -> TaskRow:
-    task = TaskRow(*row)
+    """Convert a database row, and raise `ValueError` if it is unreadable."""
+    task: Any = TaskRow(*row)
     task.scheduling_key = decode_scheduling_key(row[_KEY_INDEX])
-    # The enum call is slow, so it is used only to raise the error for an invalid state.
+    # Calling an enum is slow, so the common values avoid it.
     task.state = _STATES.get(task.state) or TaskState(task.state)
-    return task
+    task.flags = TaskFlag(task.flags) if task.flags else TaskFlag.NONE
+    task.policy = parse_policy(task.policy)
+    if task.base_urgency is not None:
+        task.base_urgency = URGENCY_ADAPTER.validate_json(task.base_urgency)
+    return cast("TaskRow", task)
 
 
 @lru_cache

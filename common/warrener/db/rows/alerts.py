@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import Protocol
 
 from warrener.scheduling.alerts import Alert, Severity
+from warrener.scheduling.task_policy import TaskPolicy
 
 
 @dataclass(slots=True)
@@ -223,7 +224,7 @@ class UnfinishedTask:
     """An unfinished task that is not a map item. `needs` lists the unfinished tasks that must succeed before it."""
 
     name: str
-    policy: str
+    policy: TaskPolicy
     deadline_at: datetime
     started_at: datetime | None
     needs: list[int]

@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import json
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Protocol
+from typing import Any, Protocol
+
+from pydantic import TypeAdapter
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_queues import (
-    TaskQueue,
-)
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_queues import TaskQueue
+from warrener.core.task_states import TaskFlag, TaskState, Transition
 from warrener.db.rows.runs import RunExclusion
+from warrener.scheduling.ordering import Urgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import TaskPolicy
 
 DependencyEdge = tuple[RunId, int, int, str | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
+URGENCY_ADAPTER = TypeAdapter(Urgency)
 
 
 @dataclass(slots=True, eq=False)
@@ -37,7 +41,7 @@ class TaskRow:
     workflow: str
     spec: str
     templated: bool
-    policy: str
+    policy: TaskPolicy
     priority: int
     slots: int
     deadline_at: datetime
@@ -65,6 +69,8 @@ class TaskRow:
     parent: int | None = None
     owner: str = ""
     first_attempt: int | None = None
+    flags: TaskFlag = TaskFlag.NONE
+    base_urgency: Urgency | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -85,6 +91,29 @@ class TaskRow:
     def site(self) -> str:
         """The site that the task itself requires, or an empty string."""
         return self.scheduling_key.site
+
+    @property
+    def own_urgency(self) -> Urgency:
+        """The task's priority, deadline and critical path, without any urgency that it has inherited."""
+        return self.base_urgency or Urgency(self.priority, self.deadline_at, -self.minus_path_s)
+
+    @property
+    def base_urgency_text(self) -> str | None:
+        """The value of the `base_urgency` column."""
+        return None if self.base_urgency is None else URGENCY_ADAPTER.dump_json(self.base_urgency).decode()
+
+    def parse_spec(self) -> dict[str, Any]:
+        """Return the task spec, which may be unresolved. It is empty if the column is corrupt."""
+        try:
+            spec = json.loads(self.spec)
+        except (ValueError, TypeError):
+            return {}
+        return spec if isinstance(spec, dict) else {}
+
+    @property
+    def for_each(self) -> Mapping[str, Any]:
+        """The `for_each` fields of a map. They are empty for any other task."""
+        return self.parse_spec().get("for_each", {}) if self.templated and self.parent is None else {}
 
     @property
     def has_failed(self) -> bool:

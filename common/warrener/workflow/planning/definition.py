@@ -30,6 +30,7 @@ from warrener.core.validation import (
     sort_problems,
 )
 from warrener.scheduling.limits import LimitUse, parse_limit_uses
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
 from warrener.workflow.planning.file_conflicts import find_file_conflicts
 from warrener.workflow.planning.graph import (
@@ -67,8 +68,8 @@ from warrener.workflow.planning.sub_workflows import (
 from warrener.workflow.planning.unresolved_spec import validate_spec
 from warrener.workflow.spec import workflow as fields
 from warrener.workflow.spec.data import split_map_data
+from warrener.workflow.spec.external import has_external_jobs
 from warrener.workflow.spec.params import ParamSpec, resolve_params
-from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
 from warrener.workflow.spec.secrets import extract_secrets, validate_secret_params
 from warrener.workflow.spec.task import TaskSpec, apply_inheritance, get_limit_family
@@ -158,7 +159,7 @@ class WorkflowDefinition:
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
         text = dump_json_unicode(dict(definition))
-        if add_converters and '"external"' in text and not fields.get_size_error(text):
+        if add_converters and has_external_jobs(definition) and not fields.get_size_error(text):
             from warrener.workflow.planning.converters import insert_converters
 
             text = dump_json_unicode(definition := insert_converters(json.loads(text), problems))
@@ -579,7 +580,6 @@ def _parse_task(
         task.slots,
         task.policy,
         serialize_spec(spec, task.spec_path, problems),
-        task.policy.model_dump_json(exclude_defaults=True),
         explicit_fields=task.explicit_fields,
         templated_limits=task.templated_limits,
     )

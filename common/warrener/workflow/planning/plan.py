@@ -20,6 +20,7 @@ from warrener.core.kinds import TaskKind
 from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, describe_value, format_problems
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse, format_limit_uses, parse_limit_uses
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     MAX_ITEMS_CHARS,
@@ -29,7 +30,6 @@ from warrener.workflow.planning.map_items import (
 )
 from warrener.workflow.planning.unresolved_spec import build_unresolved_spec, render_spec, validate_spec
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
-from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.templates.compiler import (
     TemplateReferences,
     compile_expression,
@@ -86,8 +86,6 @@ class TaskPlan:
     policy: TaskPolicy
     spec_json: str
     """The task spec as JSON."""
-    policy_json: str
-    """The policy as JSON, without the fields that have their default values."""
     conditions: Mapping[int, str] = field(default_factory=dict)
     """The edge conditions by upstream task, as `warrener.scheduling.joins` expects them. `succeeded` is omitted."""
     items: tuple[ItemChunk, ...] = ()

@@ -281,7 +281,7 @@ _MAP_LIMIT_FIELDS = ("max_parallel", "tolerate", "on_failure")
 def has_plan_changed(first: TaskPlan, second: TaskPlan) -> bool:
     """Return whether two plans of a task differ in any way."""
     first_key, second_key = (
-        (*_get_structure_key(task), task.scheduling_key, task.spec_json, task.priority, task.slots, task.policy_json)
+        (*_get_structure_key(task), task.scheduling_key, task.spec_json, task.priority, task.slots, task.policy)
         for task in (first, second)
     )
     return first_key != second_key

@@ -33,9 +33,9 @@ from warrener.core.validation import (
     to_source_path,
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflow.spec.kinds import KIND_SPECS, LITERAL_FIELDS
-from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.templates.compiler import (
     TemplateReferences,
     compile_expression,

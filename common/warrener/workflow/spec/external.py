@@ -50,3 +50,15 @@ def convert_to_call(
         "args": {**external_spec["args"], TOKEN_ARGUMENT: "{{ defer_token }}"},
     }
     return {**fields, "call": call, "defer": {**({} if defer is True else defer), "timeout": timeout_s}}
+
+
+def has_external_jobs(definition: Mapping[str, Json]) -> bool:
+    """Return whether an unvalidated definition or one of its sub-workflows has an external job."""
+    inner = definition.get("workflows")
+    workflows = [definition, *(inner.values() if isinstance(inner, dict) else ())]
+    return any(
+        isinstance(task, dict) and EXTERNAL_FIELD in task
+        for workflow in workflows
+        if isinstance(workflow, Mapping) and isinstance(workflow.get("tasks"), dict)
+        for task in workflow["tasks"].values()
+    )

@@ -38,22 +38,19 @@ from warrener.scheduling.limits import (
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import (
+    AbortOnSpec,
+    ApprovalPolicy,
+    OnLost,
+    OnSiteLost,
+    StartTimeoutBase,
+    TaskPolicy,
+)
 from warrener.scheduling.timetables.deadlines import validate_wall_time
 from warrener.workflow.spec.base import SpecModel, ensure_list
 from warrener.workflow.spec.control_flow import Dependency, ForEachSpec, MapChain, RepeatSpec
 from warrener.workflow.spec.external import EXTERNAL_FIELD, TOKEN_ARGUMENT
-from warrener.workflow.spec.policy import (
-    AbortOnSpec,
-    AffinitySpec,
-    ApprovalPolicy,
-    OnLost,
-    OnSiteLost,
-    PreferenceList,
-    RequirementList,
-    SpreadSpec,
-    StartTimeoutBase,
-    TaskPolicy,
-)
+from warrener.workflow.spec.policy import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_template
 

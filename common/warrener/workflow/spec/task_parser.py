@@ -18,9 +18,7 @@ from pydantic import ValidationError
 from warrener.core import task_queues
 from warrener.core.json_utils import Json
 from warrener.core.kinds import MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
-from warrener.core.task_queues import (
-    SITE_BOUND_QUEUES,
-)
+from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.core.validation import (
     MAX_PROBLEMS,
     JsonPath,
@@ -34,6 +32,7 @@ from warrener.scheduling.joins import ON_EACH, JoinMode
 from warrener.scheduling.limits import format_limit_uses
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.spec.base import NameRule, reject_unsupported_fields, validate_model, validate_name
 from warrener.workflow.spec.control_flow import (
     ChainRoot,
@@ -47,7 +46,6 @@ from warrener.workflow.spec.data import apply_data_settings, parse_task_data
 from warrener.workflow.spec.external import EXTERNAL_FIELD, convert_to_call
 from warrener.workflow.spec.kinds import KIND_SPECS, UNRENDERED_CONTEXT, ResourcesSpec
 from warrener.workflow.spec.params import parse_params
-from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.spec.task import (
     InheritedSpec,
     TaskDefaultsSpec,

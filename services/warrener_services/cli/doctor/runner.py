@@ -15,9 +15,9 @@ from typing import Any, TypeVar
 
 from rich.table import Table
 from rich.text import Text
-from warrener.core.control_characters import strip_control_characters
 
 from warrener.config.settings import Settings
+from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import WarrenerError
 from warrener.core.findings import CheckStatus, Finding, fault
 from warrener.scheduling.alerts import redact_secrets, to_single_line

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
 from warrener.core.kinds import MAP_GROUP_SUFFIX, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
 from warrener.db.base import Transaction
@@ -27,7 +25,6 @@ from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.run_throttle import RunThrottle, is_active
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.gateway.formatting import (
     format_duration,
     format_list,
@@ -77,13 +74,13 @@ def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> 
         group: [] for group in RunThrottle.from_rows(_get_group_limits(run), active).full_groups
     }
     for row in active:
-        for group in full.keys() & parse_policy(row.policy).groups:
+        for group in full.keys() & row.policy.groups:
             full[group].append(row)
     maps = tx.maps.load([task.ref for task in tasks if task.state is TaskState.DEFERRED])
     waits = tx.events.waits.get(
         f"{format_task_key(item.ref)}/{wait_type}"
         for item in tasks
-        if has_flag(item.policy, "uses_events")
+        if item.policy.uses_events
         for wait_type in WAIT_TYPES
     )
     circuits = tx.events.circuits.get(
@@ -100,7 +97,7 @@ def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
         return None
     ref = TaskRef(run.id, numbers[map_name])
     task, items = tx.tasks.load([ref]).get(ref), tx.maps.load([ref]).get(ref)
-    if task is None or task.state in FINAL_TASK_STATES or not _get_for_each(task):
+    if task is None or task.state in FINAL_TASK_STATES or not task.for_each:
         return None
     return None if items is not None and items.is_open and items.created >= items.size > 0 else map_name
 
@@ -125,7 +122,7 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
 
 
 def _explain_finally(task: TaskRow, run: RunRow) -> str:
-    if run.final_task_count is None or not has_flag(task.policy, "is_finally"):
+    if run.final_task_count is None or not task.policy.is_finally:
         return ""
     remaining = run.unfinished - run.final_task_count
     others = (
@@ -136,7 +133,7 @@ def _explain_finally(task: TaskRow, run: RunRow) -> str:
 
 
 def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
-    followed = _get_for_each(task).get("of")
+    followed = task.for_each.get("of")
     unfinished = [row for row in upstream if row.state not in FINAL_TASK_STATES]
     missing = [row for row in unfinished if row.n != followed]
     if not missing:
@@ -146,7 +143,7 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
             if unfinished
             else ""
         )
-    policy = parse_policy(task.policy)
+    policy = task.policy
     if policy.is_cleanup:
         return f"It is a cleanup task and is waiting for {_format_task_states(missing)} to finish."
     if policy.join is JoinMode.ANY and len(missing) > 1:
@@ -169,7 +166,7 @@ def _explain_pause(run: RunRow, now: datetime) -> str:
 def _explain_delay(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime) -> str:
     if task.due_at is None:
         return ""
-    policy, until = parse_policy(task.policy), f"It is waiting until {format_time(task.due_at, now)}"
+    policy, until = task.policy, f"It is waiting until {format_time(task.due_at, now)}"
     if attempts and attempts[-1].transition in (Transition.REPEAT, Transition.REQUEUE):
         return f"{until} {_explain_repeat(task, attempts[-1])}."
     if task.tries:
@@ -182,7 +179,7 @@ def _explain_delay(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime)
 
 
 def _explain_repeat(task: TaskRow, last: AttemptRow) -> str:
-    policy = parse_policy(task.policy)
+    policy = task.policy
     if policy.continue_exit and last.exit_code == policy.continue_exit:
         return "to resume from its checkpoint"
     if not policy.repeats or last.cause is not None:
@@ -206,7 +203,7 @@ def _explain_last_failure(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
 
 
 def _explain_throttle(task: TaskRow, run: RunRow, context: RunContext) -> str:
-    if task.due_at is not None or not has_flag(task.policy, "groups"):
+    if task.due_at is not None or not task.policy.groups:
         return ""
     full = _describe_full_group(task, run, context) or "its run or its group limits the number of parallel tasks"
     return f"It is blocked by a concurrency limit: {full}."
@@ -217,7 +214,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str
 
     A limit of the task's group takes precedence over the run's limit.
     """
-    group = max((item for item in parse_policy(task.policy).groups if context.full_groups.get(item)), default=None)
+    group = max((item for item in task.policy.groups if context.full_groups.get(item)), default=None)
     if group is None:
         return ""
     maximum = _get_group_limits(run)[group]
@@ -255,8 +252,8 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
 
 def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
     """Explain a deferred task that is waiting for its items, for a child run, or for a person's approval."""
-    policy, message = parse_policy(task.policy), task.message or ""
-    if task.cause == FailureCause.CANCELLED and _get_for_each(task):
+    policy, message = task.policy, task.message or ""
+    if task.cause == FailureCause.CANCELLED and task.for_each:
         return "It is being cancelled and is waiting for its items to stop."
     if task.kind == TaskKind.WORKFLOW and message.startswith("run "):
         child = message.removeprefix("run ")
@@ -288,7 +285,7 @@ def _explain_map(task: TaskRow, run: RunRow, context: RunContext, now: datetime)
 
 
 def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:
-    approve = parse_policy(task.policy).approve
+    approve = task.policy.approve
     if approve is None or task.due_at is None:
         return ""
     then = "is approved automatically" if approve.default == "approve" else "fails"
@@ -296,7 +293,7 @@ def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:
 
 
 def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunContext) -> str:
-    fields = _get_for_each(task)
+    fields = task.for_each
     if items.created >= items.size:
         return "It finishes when the last one does."
     if "of" in fields:
@@ -306,15 +303,6 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunCo
     if full := _describe_full_group(task, run, context):
         return f"The next item is blocked by a concurrency limit: {full}."
     return "More items are created as workers start the earlier ones."
-
-
-def _get_for_each(task: TaskRow) -> Mapping[str, Json]:
-    """Return a map's `for_each` options. They are empty for other tasks, and if the task spec is corrupt."""
-    fields: Mapping[str, Json] = {}
-    if task.templated and '"for_each"' in task.spec:
-        with suppress(ValueError):
-            fields = json.loads(task.spec).get("for_each", {})
-    return fields
 
 
 def _get_group_limits(run: RunRow) -> Mapping[str, int]:

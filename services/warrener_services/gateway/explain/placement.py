@@ -34,7 +34,6 @@ from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNod
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.scheduling_policy import SchedulingPolicy
-from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.worker_matching import (
     build_candidate,
     build_dedication_selectors,
@@ -121,7 +120,7 @@ class PlacementExplainer:
 
         Return `None` if any worker could run the task and no capacity is reserved.
         """
-        policy, places = parse_policy(task.policy), self.list_places(task.task_queue)
+        policy, places = task.policy, self.list_places(task.task_queue)
         need = task.scheduling_key.need._replace(slots=task.slots)
         site = task.site or (parse_site_name(run.site) if task.task_queue in SITE_BOUND_QUEUES else "")
         candidate = build_candidate(
@@ -275,7 +274,7 @@ class PlacementExplainer:
 
     def _list_reservations(self, task: TaskRow, places: Sequence[PlacementNode]) -> Iterator[str]:
         """Yield the reservations and constraints that keep free capacity from the task, or hold capacity for it."""
-        policy = parse_policy(task.policy)
+        policy = task.policy
         reserved = [
             (item.worker, *self._reserved[WorkerName(item.worker)]) for item in places if item.worker in self._reserved
         ]
@@ -326,7 +325,7 @@ class PlacementExplainer:
         return list(places.values())
 
     def _estimate_max_duration_s(self, row: TaskRow) -> float:
-        policy = parse_policy(row.policy)
+        policy = row.policy
         usual_s = policy.expected_duration_s or self.get_mean_durations_s(row.workflow).get(
             row.name.partition("[")[0], math.inf
         )

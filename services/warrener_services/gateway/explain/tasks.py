@@ -12,14 +12,14 @@ from warrener.api.admin import LimitView, WorkerView
 from warrener.core.kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
 from warrener.core.run_states import RunState, parse_site_name
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskRow, list_failed_tries
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
 from warrener.workflow.planning.submission import format_concurrency_full
-from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.spec.external import LAUNCH_FUNCTION
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.gateway.explain.blocked_tasks import (
     RunContext,
@@ -281,7 +281,7 @@ def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
 
 def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
     """Return whether the run's site has no live workers, and the task will fail if that does not change."""
-    policy, site = parse_policy(task.policy), parse_site_name(run.site)
+    policy, site = task.policy, parse_site_name(run.site)
     has_live_worker = any(
         item.site == site and item.kind in SITE_BOUND_KINDS and item.state == "up" for item in workers
     )
@@ -332,9 +332,7 @@ def _explain_queue_position(task: TaskRow) -> str:
         factors.append("its deadline")
     if task.minus_path_s:
         factors.append(f"its age, an estimated {_format_rough_duration(-task.minus_path_s)} left on its critical path")
-    factors += ["urgency inherited from the tasks waiting for it"] * (
-        parse_policy(task.policy).base_urgency is not None
-    )
+    factors += ["urgency inherited from the tasks waiting for it"] * (task.base_urgency is not None)
     return f"it will start in queue order ({', '.join(factors)})"
 
 
@@ -373,7 +371,8 @@ def _suggest_worker_start(task: TaskRow) -> str:
     if app and task.kind == TaskKind.JOB:
         settings = f"WARRENER_TARGET={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"
-    if app and f'"{app}.launch"' in task.spec:
+    spec = task.parse_spec()
+    if app and spec.get("template", spec).get("function") == f"{app}.{LAUNCH_FUNCTION}":
         return f"add {app} to the WARRENER_EXTERNAL_SYSTEMS file of `warrener serve external` or `warrener up`"
     if app:
         return f"start the Python program that defines `Worker({app!r})`, or pass its module to `warrener up --app`"
@@ -385,7 +384,7 @@ def _format_ready_since(task: TaskRow, now: datetime) -> str:
 
 
 def _format_start_deadline(task: TaskRow, now: datetime) -> str:
-    has_grace = parse_policy(task.policy).start_timeout_s is not None and not task.attempt
+    has_grace = task.policy.start_timeout_s is not None and not task.attempt
     return f" (it expires at {format_time(task.due_at, now)})" if has_grace and task.due_at else ""
 
 
@@ -395,9 +394,7 @@ def _format_start_deadline(task: TaskRow, now: datetime) -> str:
 def _explain_dispatched(task: TaskRow, now: datetime) -> str:
     to = f"to {task.worker} " if task.worker else ""
     then = "will be dispatched again" + (
-        ""
-        if parse_policy(task.policy).start_timeout_s is None
-        else ", or expire if its start timeout (`start_timeout`) has passed"
+        "" if task.policy.start_timeout_s is None else ", or expire if its start timeout (`start_timeout`) has passed"
     )
     requeue_note = f"; if no worker starts it by {format_time(task.due_at, now)}, it {then}" if task.due_at else ""
     return (
@@ -428,7 +425,7 @@ def _explain_running(
 
 
 def _format_timeout(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
-    policy = parse_policy(task.policy)
+    policy = task.policy
     if policy.timeout_s is None:
         return ""
     timeout_s = (
@@ -438,8 +435,8 @@ def _format_timeout(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
 
 
 def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
-    policy = parse_policy(task.policy)
-    if policy.on_lost == "retry" and policy.survives_worker:
+    policy = task.policy
+    if policy.on_lost == "retry" and TaskFlag.SURVIVES_WORKER in task.flags:
         last_heartbeat_at = next((worker.last_heartbeat_at for worker in workers if worker.name == task.worker), None)
         silence = f" since {format_since(last_heartbeat_at, now)}" if last_heartbeat_at else ""
         return (

@@ -14,13 +14,13 @@ from warrener.api.runs import AddTasksRequest, ChangeRunRequest, RerunRequest, R
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TaskFlag
 from warrener.db.base import ChangeSet, Transaction
 from warrener.db.rows.commands import CommandAction
 from warrener.db.rows.runs import RunRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
 from warrener.workflow.planning.submission import get_run_context
-from warrener.workflow.spec.policy import has_flag
 from warrener_services.gateway.admission import check_code_package, find_policy_violations, validate_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import Caller
@@ -85,7 +85,7 @@ async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Jso
         check_output_size(tx, current)
         maps = tx.maps.get_progress(row.id)
         tasks = {task.name: task for task in tx.tasks.list_by_run(row.id, collapse_maps=True)}
-        states = {name: task.state for name, task in tasks.items() if not has_flag(task.policy, "outdated")}
+        states = {name: task.state for name, task in tasks.items() if TaskFlag.OUTDATED not in task.flags}
         started = {name for name, task in tasks.items() if task.has_worked or task.n in maps}
         completed = [tasks[name] for name in list_completed_tasks(plan, states, started)]
         outputs = {

@@ -142,7 +142,7 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
         raise InvalidWorkflowError(problems + violations)
     strict = any(run_request.strict for run_request in run_requests)
     stored = build_definition_row(definition, now)
-    windows = list_run_windows(definition.definition) if '"awaits"' in stored.definition else ()
+    windows = list_run_windows(definition.definition)
     return ValidatedSubmission(
         stored, rows, annotations, commands, definition.limits, violations, constrained_tasks, strict, windows=windows
     )
@@ -178,7 +178,7 @@ def _find_violations(plan: RunPlan, files: AdminFiles, constrained_tasks: list[T
     if constrained_tasks is not None:
         constrained = filter(_has_placement_constraints, reversed(tasks))
         different = {
-            (task.scheduling_key, task.policy_json, get_required_resources(task.slots, task.spec)): task
+            (task.scheduling_key, task.policy, get_required_resources(task.slots, task.spec)): task
             for task in constrained
         }
         constrained_tasks += islice(reversed(different.values()), _MAX_CONSTRAINED_TASKS)

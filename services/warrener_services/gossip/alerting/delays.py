@@ -21,7 +21,6 @@ from warrener.scheduling.alerts import Alert, AlertKind, build_incident_key
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.retries import format_duration
 from warrener.scheduling.timetables.deadlines import RemainingTask, find_late_path
-from warrener.workflow.spec.policy import parse_policy
 
 _PREDICTION_ALERT_KIND = AlertKind.DEADLINE_AT_RISK
 _PREDICTION_PAGE_SIZE = 200
@@ -80,7 +79,7 @@ class DeadlinePredictor:
 
 def _estimate_remaining(task: UnfinishedTask, means_s: Mapping[str, float], now: datetime) -> RemainingTask:
     """Estimate a task's remaining duration. It is zero without `expected_duration` or any history."""
-    policy = parse_policy(task.policy)
+    policy = task.policy
     duration_s = means_s.get(task.name, 0) if policy.expected_duration_s is None else policy.expected_duration_s
     duration = timedelta(seconds=duration_s + (policy.delay_s or 0) * bool(task.needs)) - (
         now - (task.started_at or now)

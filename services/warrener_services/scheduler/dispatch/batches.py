@@ -21,7 +21,6 @@ from warrener.messages.usage import parse_progress
 from warrener.scheduling.credit import LONG_TASK_DURATION, compute_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.scheduling.progress import format_progress_line
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, build_attempt_spec
 from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
@@ -45,7 +44,7 @@ def send_dispatches(
     has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
     for row, seconds in dispatched:
         if _is_light(row) and row.level != TOP_LEVEL and not row.templated and (seconds is None or seconds < long_s):
-            light[not (row.limits or "start_timeout_s" in row.policy) or is_direct(tick, row)].append(row)
+            light[(not row.limits and row.policy.start_timeout_s is None) or is_direct(tick, row)].append(row)
             has_history = has_history and seconds is not None
             continue
         tick.current_row = row.ref
@@ -74,7 +73,7 @@ def is_direct(tick: Tick, row: TaskRow) -> bool:
 
 
 def _is_light(row: TaskRow) -> bool:
-    return row.kind == TaskKind.CALL and row.slots == 1 and row.worker is None and not parse_policy(row.policy).once
+    return row.kind == TaskKind.CALL and row.slots == 1 and row.worker is None and not row.policy.once
 
 
 def _split_into_batches(
@@ -137,7 +136,14 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
     priority = tick.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
-        row.name, row.workflow, row.kind, priority, row.slots, policy, tick.config.get_lease(row)
+        row.name,
+        row.workflow,
+        row.kind,
+        priority,
+        row.slots,
+        policy.on_lost,
+        policy.timeout_s,
+        tick.config.get_lease(row),
     )
     token = ""
     if not claim:
@@ -149,13 +155,13 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
     if row.first_attempt is not None:
         own_fields += f',"first_attempt":{row.first_attempt}'
-    if row.kind in (TaskKind.JOB, TaskKind.STAGE) and has_flag(policy, "repeats"):
+    if row.kind in (TaskKind.JOB, TaskKind.STAGE) and policy.repeats:
         packed = json.loads(row.spec)
         if "repeat" in packed:  # The reader task of a map also repeats, but has no iteration number.
             own_fields += f',"iteration":{packed["item"]["iteration"]}'
     if claim and (stale := list_stale_ranges(tick, row)):
         own_fields += f',"stale_outputs":{json.dumps(stale)}'
-    if claim and row.kind == TaskKind.JOB and '"code":' in spec:
+    if claim and row.kind == TaskKind.JOB:
         own_fields += _serialize_package_address(tick, json.loads(spec).get("code"))
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
 
@@ -171,13 +177,19 @@ def _serialize_package_address(tick: Tick, digest: str | None) -> str:
 
 @lru_cache(maxsize=4096)
 def _serialize_shared_fields(  # noqa: PLR0917 - the arguments form the cache key
-    name: str, workflow: str, kind: str, priority: int, slots: int, policy: str, lease: timedelta
+    name: str,
+    workflow: str,
+    kind: str,
+    priority: int,
+    slots: int,
+    on_lost: str,
+    timeout_s: float | None,
+    lease: timedelta,
 ) -> str:
     """Serialize the dispatch fields that are the same for a given task in every run of a workflow."""
-    parsed_policy = parse_policy(policy)
     fields = {
         "task_name": name, "workflow": workflow, "task_kind": kind, "priority": priority, "slots": slots,
-        "on_lost": parsed_policy.on_lost, "timeout_s": parsed_policy.timeout_s, "lease_s": lease.total_seconds(),
+        "on_lost": on_lost, "timeout_s": timeout_s, "lease_s": lease.total_seconds(),
     }  # fmt: skip
     return dump_json(fields)[1:-1]
 

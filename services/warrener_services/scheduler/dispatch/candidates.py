@@ -23,7 +23,7 @@ from warrener.scheduling.placement.costs import (
     get_host_cost_ms,
 )
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.workflow.spec.policy import AffinitySpec, parse_policy
+from warrener.scheduling.task_policy import Affinity
 from warrener.workflow.worker_matching import build_candidate, build_dedication_selectors
 from warrener_services.scheduler.state.crashes import list_suspect_hosts
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
@@ -33,6 +33,7 @@ from warrener_services.scheduler.tick.tick import Tick
 _UNRESPONSIVE_COST_MS = 600_000
 """The placement cost of a worker that did not pick up the last dispatch addressed to it."""
 _NO_VALUE = ""
+_build_cached_candidate = lru_cache(maxsize=4096)(build_candidate)
 
 
 def build_base_candidate(
@@ -42,32 +43,20 @@ def build_base_candidate(
     return _build_cached_candidate(row.policy, need, site, get_dedication_keys(state, row))
 
 
-@lru_cache(maxsize=4096)
-def _build_cached_candidate(
-    policy: str, need: ResourceVector, site: str | None, dedication_keys: frozenset[str]
-) -> PlacementCandidate:
-    return build_candidate(parse_policy(policy), need, site, dedication_keys)
-
-
 def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
     """Return the selectors for a task's class, owner and project to which at least one worker is dedicated."""
     if not state.fleet.dedications:
         return frozenset()
-    return (
-        build_dedication_selectors(parse_policy(row.policy).task_class, row.owner, row.project)
-        & state.fleet.dedications
-    )
+    return build_dedication_selectors(row.policy.task_class, row.owner, row.project) & state.fleet.dedications
 
 
 def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
     """Yield the placement costs that depend on where other tasks run: crash isolation, `spread` and `together`."""
-    policy = parse_policy(row.policy)
+    policy = row.policy
     if len(tick.state.worker_crashes.get(row.ref, ())) >= SUSPECT_CRASH_COUNT:
         yield AffinityCost("host", tuple((host, None) for host in sorted(list_suspect_hosts(tick.state))))
     if (spread := policy.spread) is not None:
-        others = (
-            other for other in tick.state.affinity_tasks.get(row.run, {}).values() if parse_policy(other.policy).spread
-        )
+        others = (other for other in tick.state.affinity_tasks.get(row.run, {}).values() if other.policy.spread)
         counts = Counter(_get_worker_attribute(tick, other.worker, spread.by) for other in others)
         maximum = spread.max or math.inf
         yield AffinityCost(
@@ -77,7 +66,7 @@ def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
         yield AffinityCost(together.by, ((anchor, 0),), None if together.required else together.weight * 1000)
 
 
-def _find_affinity_anchor(tick: Tick, row: TaskRow, together: AffinitySpec) -> AttributeValue | None:
+def _find_affinity_anchor(tick: Tick, row: TaskRow, together: Affinity) -> AttributeValue | None:
     """Return the attribute value (such as a host name) that `together` binds a task to, or None if it is unbound."""
     anchors, key = tick.state.affinity_anchors.setdefault(row.run, {}), (together.tasks, together.by)
     if key in anchors:
@@ -88,24 +77,19 @@ def _find_affinity_anchor(tick: Tick, row: TaskRow, together: AffinitySpec) -> A
         rows = sorted(map(tick.get_current, stored.values()), key=lambda other: together.tasks.index(other.name))
         worker = next((other.worker for other in rows if other.worker), None)
     else:
-        active = [other for other in tick.state.affinity_tasks.get(row.run, {}).values() if _sets_affinity(other)]
+        active = [other for other in tick.state.affinity_tasks.get(row.run, {}).values() if other.policy.sets_affinity]
         if active:
             return _get_worker_attribute(tick, active[0].worker, together.by)
         done = (
             other
             for other in tick.finished
-            if other.run == row.run and other.state is TaskState.SUCCEEDED and _sets_affinity(other)
+            if other.run == row.run and other.state is TaskState.SUCCEEDED and other.policy.sets_affinity
         )
         worker = next((other.worker for other in done), None) or tick.tx.tasks.find_affinity_worker(row.run)
     found = None if worker is None else _get_worker_attribute(tick, worker, together.by)
     if found is not None and found != _NO_VALUE:
         anchors[key] = found
     return found
-
-
-def _sets_affinity(row: TaskRow) -> bool:
-    together = parse_policy(row.policy).together
-    return together is not None and not together.tasks
 
 
 def _get_worker_attribute(tick: Tick, name: str | None, attribute: str) -> AttributeValue:
@@ -173,9 +157,7 @@ def explain_worker_mismatch(worker: WorkerRecord, row: TaskRow) -> str | None:
         return None
     need = row.scheduling_key.need._replace(slots=1)
     dedication_keys = (
-        build_dedication_selectors(parse_policy(row.policy).task_class, row.owner, row.project)
-        if worker.dedicated
-        else frozenset()
+        build_dedication_selectors(row.policy.task_class, row.owner, row.project) if worker.dedicated else frozenset()
     )
     return explain_mismatch(
         _build_cached_candidate(row.policy, need, None, dedication_keys), build_empty_node(worker, 1)

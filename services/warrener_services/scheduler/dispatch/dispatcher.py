@@ -24,7 +24,7 @@ from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
 from warrener.scheduling.placement.costs import BackfillWindow
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.spec.policy import parse_policy
+from warrener.scheduling.task_policy import CorruptPolicy
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.budget import DispatchBudget
@@ -44,7 +44,7 @@ from warrener_services.scheduler.state.run_times import (
     get_backfill_duration_s,
     get_expected_s,
 )
-from warrener_services.scheduler.state.validation import INVALID_NUMBERS_MESSAGE, has_valid_numbers, quarantine_row
+from warrener_services.scheduler.state.validation import find_row_fault, has_valid_numbers, quarantine_row
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.config_files import update_partition_keys
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
@@ -268,8 +268,9 @@ class _QueueDispatcher:
     def _refresh_scheduling_key(self, row: TaskRow) -> SchedulingKey | None:
         """Return a task's current scheduling key, or dequeue the task and return None if it cannot start."""
         tick, state = self._tick, self._state
-        if not has_valid_numbers(row):  # The row was corrupted while the task was waiting.
-            quarantine_row(state, row.ref, INVALID_NUMBERS_MESSAGE, tick.now)
+        # The row may have been corrupted while the task was waiting. Validating the spec too would take too long.
+        if (type(row.policy) is CorruptPolicy or not has_valid_numbers(row)) and (fault := find_row_fault(row)):
+            quarantine_row(state, row.ref, fault, tick.now)
         if state.quarantined_rows and state.is_quarantined(row.ref, tick.now):
             state.ready_queues.edit_window(row.scheduling_key).discard(row.ref)
             return None
@@ -330,7 +331,7 @@ class _QueueDispatcher:
         queue.
         """
         credit = self._budget.credit
-        if row.due_at is not None and parse_policy(row.policy).start_timeout_s is not None:
+        if row.due_at is not None and row.policy.start_timeout_s is not None:
             return credit.free
         return credit.long if seconds is not None and seconds >= _LONG_S else credit.total
 

@@ -24,7 +24,6 @@ from warrener.scheduling.placement.costs import PlacementCandidate
 from warrener.scheduling.placement.min_cost_flow import GroupAssignment, TaskGroup, build_placement, improve_placement
 from warrener.scheduling.placement.resources import NO_RESOURCES, ONE_SLOT, get_cache_keys
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.dispatch import reservations
 from warrener_services.scheduler.dispatch.budget import DispatchBudget
 from warrener_services.scheduler.dispatch.candidates import (
@@ -125,7 +124,7 @@ class TaskPlacer:
         if len(self._workers) == 1:
             return True
         is_long = not self._is_call_queue if seconds is None else seconds >= _MIN_PLACED_DURATION_S
-        return not (parse_policy(row.policy).prefer or (is_long and self._is_uneven) or self._get_cached_inputs(row))
+        return not (row.policy.prefer or (is_long and self._is_uneven) or self._get_cached_inputs(row))
 
     def record_shared_dispatch(self, row: TaskRow) -> None:
         """Record a dispatch to the shared queue.
@@ -290,7 +289,7 @@ class TaskPlacer:
     def _should_wait_for_locality(self, row: TaskRow, extra_cost_ms: int) -> bool:
         """Return whether a task should wait for a cheaper worker. It waits for at most half of its start timeout."""
         now, max_wait_s = self._tick.now, self._state.scheduling.policy.locality_wait.total_seconds()
-        if (grace_s := parse_policy(row.policy).start_timeout_s) is not None:
+        if (grace_s := row.policy.start_timeout_s) is not None:
             max_wait_s = min(max_wait_s, grace_s / 2)
         remaining_s = get_locality_wait_s(extra_cost_ms, abs(now - (row.ready_at or now)).total_seconds(), max_wait_s)
         self._state.schedule_poll(now + timedelta(seconds=max(remaining_s, 0.05)) if remaining_s else None)

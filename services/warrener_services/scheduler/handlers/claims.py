@@ -7,12 +7,11 @@ from datetime import timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import get_run_shard
 from warrener.core.run_states import parse_site_name
-from warrener.core.task_states import LEASED_STATES, TaskState, Transition
+from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import Claim, ClaimBatch
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.config import LEASE_MARGIN
 from warrener_services.scheduler.dispatch.candidates import explain_worker_mismatch
 from warrener_services.scheduler.handlers.worker_failures import record_silence
@@ -70,7 +69,7 @@ def _may_have_changed(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> 
 
 
 def _has_requirements(row: TaskRow) -> bool:
-    return bool(parse_policy(row.policy).requires)
+    return bool(row.policy.requires)
 
 
 def _serves_task(worker: WorkerRecord, row: TaskRow, message: ClaimBatch) -> bool:
@@ -202,8 +201,8 @@ def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
     tick.state.fleet.mark_responsive(message.worker)
     worker = tick.state.fleet.get(message.worker)
     outlives = worker is not None and worker.jobs_outlive_worker
-    if outlives != has_flag(row.policy, "survives_worker"):
-        tick.set_flag(row, "survives_worker", outlives)
+    if outlives or row.flags:
+        tick.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(
         row,
         Transition.GRANT,

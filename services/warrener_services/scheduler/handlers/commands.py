@@ -38,9 +38,9 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import DEFERRED_WAIT
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.scheduling.task_policy import APPROVED_CAUSE
 from warrener.workflow.planning.unresolved_spec import list_switch_cases
 from warrener.workflow.run_throttle import has_active_child_run
-from warrener.workflow.spec.policy import APPROVED_CAUSE, has_flag, is_teardown
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child
@@ -266,8 +266,8 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
         # Even a second cancellation spares `finally` tasks that are still waiting for the other tasks.
-        waits = run.final_task_count is not None and has_flag(row.policy, "is_finally")
-        if waits or (is_teardown(row.policy) and not cancel_all):
+        waits = run.final_task_count is not None and row.policy.is_finally
+        if waits or (row.policy.is_teardown and not cancel_all):
             release_task(tick, row)  # The pause may have held this task.
         else:
             cancel_task(tick, row, reason, include_teardown=cancel_all)
@@ -297,7 +297,7 @@ def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     rows, is_complete = _list_cancellable_tasks(
         tick, run, CANCEL_BATCH_SIZE + busy + len(tick.tx.runs.list_active_children(run.id))
     )
-    rows = [row for row in rows if not is_teardown(row.policy)]
+    rows = [row for row in rows if not row.policy.is_teardown]
     if not cancel_all:
         for row in filter(has_active_child_run, rows):
             halt_child(tick, row, command.reason)
@@ -386,7 +386,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         reject_active_tasks(busy, "wait for it to finish, or stop it first with `--cancel`")
     for row in busy:
         has_started = row.parent is None or graph.rows[row.parent].state is TaskState.DEFERRED
-        if row.state is not TaskState.CANCELLING and not (is_teardown(row.policy) and has_started):
+        if row.state is not TaskState.CANCELLING and not (row.policy.is_teardown and has_started):
             cancel_task(tick, row, "it is being rerun")
     if busy or graph.depends_on_cancelling(rerun):
         tick.runs.set_rerun_pending(run, is_pending=True)
@@ -443,11 +443,7 @@ def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     for name, output in json.loads(command.detail or "{}")["done"].items():
         row = rows.get(name)
         # A map or an approval may already be open. That has had no effect, because the run is paused.
-        if (
-            row is not None
-            and row.state in (TaskState.WAITING, TaskState.DEFERRED)
-            and not has_flag(row.policy, "is_finally")
-        ):
+        if row is not None and row.state in (TaskState.WAITING, TaskState.DEFERRED) and not row.policy.is_finally:
             _skip_task(tick, row, {"output": dump_json(output), "message": None})
     return resume_run(tick, run)
 
@@ -489,7 +485,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         if revision is not None:
             tick.mark_dirty(row)  # This makes the graph use this row object instead of loading a copy.
             revise_run(tick, run, load_run_graph(tick, run), revision)
-        if run.final_task_count is not None and has_flag(row.policy, "is_finally"):
+        if run.final_task_count is not None and row.policy.is_finally:
             run.final_task_count = run.final_task_count - 1 or None
         _skip_task(tick, row, as_succeeded)
     return True

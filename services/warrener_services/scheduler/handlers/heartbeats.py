@@ -16,7 +16,6 @@ from warrener.messages.dispatches import DuplicateWorkerNotice, StopCommand
 from warrener.messages.heartbeats import EndedInstance, Heartbeat, HeartbeatRequest, HeldAttempt
 from warrener.messages.signing import is_same_token
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.config import LEASE_MARGIN
 from warrener_services.scheduler.dispatch.circuits import record_reachability
 from warrener_services.scheduler.handlers.claims import handle_claims
@@ -163,7 +162,7 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
             continue
         if row.state is TaskState.CANCELLING:
             tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
-        elif row.state not in LEASED_STATES or parse_policy(row.policy).on_lost != "retry":
+        elif row.state not in LEASED_STATES or row.policy.on_lost != "retry":
             continue
         elif is_harmless or ended[row.instance_id].graceful or not record_worker_crash(tick, row):
             requeue(tick, row)

@@ -10,14 +10,13 @@ from warrener.core.ids import TaskRef, WorkerName, get_run_shard
 from warrener.core.json_utils import Json
 from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState, Transition
+from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState, Transition
 from warrener.db.rows.diagnostics import LogChunkRow, StaleReportRow
 from warrener.db.rows.tasks import TaskRow, UsageRow
 from warrener.messages.dispatches import ReportReceipt
 from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, ReportBatch
 from warrener.messages.usage import ProgressReport, ProgressSnapshot
 from warrener.scheduling.retries import compute_retry_delay
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.dispatch.circuits import handle_target_down, record_target_response
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
 from warrener_services.scheduler.handlers.tokens import has_known_token, verify_attempt_token, was_granted
@@ -53,7 +52,7 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
         row = tick.state.in_flight.get(report.task)
         if row is None or row.attempt != report.attempt or not verify_attempt_token(tick, row, message.worker, report):
             unmatched.append(report)
-        elif not row.templated and not has_flag(row.policy, "generates_tasks"):
+        elif not row.templated and not row.policy.generates_tasks:
             _accept(tick, message, row, report)
         elif tick.cpu.allows(row):
             with tick.cpu.step(row):
@@ -121,7 +120,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
             }
         )
     row.started_at = started_at
-    can_requeue = not report.started or parse_policy(row.policy).on_lost == "retry"
+    can_requeue = not report.started or row.policy.on_lost == "retry"
     if report.cause is FailureCause.LOST and row.state in LEASED_STATES and can_requeue:
         row.started_at = started_at if report.started else None
         # For example, the job's node failed, or the lease expired on the worker first.
@@ -156,11 +155,11 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     """Mark a task as succeeded, unless it repeats, defers, or generates tasks that cannot be added."""
     if repeat_if_needed(tick, row, output) or (row.templated and defer_if_requested(tick, row, report.output)):
         return
-    if has_flag(row.policy, "generates_tasks") and row.state is TaskState.CANCELLING:
+    if row.policy.generates_tasks and row.state is TaskState.CANCELLING:
         # Its generated tasks are not added, so it must not count as succeeded. A retry would then omit them.
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
-    if has_flag(row.policy, "generates_tasks") and (problem := insert_generated_tasks(tick, row, output)):
+    if row.policy.generates_tasks and (problem := insert_generated_tasks(tick, row, output)):
         fail_attempt(tick, row, FailureCause.ERROR, problem)
         return
     code = 0 if row.kind == TaskKind.JOB else report.exit_code
@@ -172,15 +171,15 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
 
 def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Abort the run if the task's exit code matches its `abort_on`, and return whether it did."""
-    abort_on = parse_policy(row.policy).abort_on if has_flag(row.policy, "abort_on") else None
+    abort_on = row.policy.abort_on
     code = 0 if report.outcome is AttemptOutcome.SUCCEEDED else report.exit_code
     run = None if abort_on is None or abort_on.exit != code else tick.runs.get_for_update(row.run)
     if abort_on is None or run is None:
         return False
     # If two tasks abort the run, a `failed` outcome wins.
-    if run.outcome != RunState.FAILED or has_flag(row.policy, "is_finally"):
+    if run.outcome != RunState.FAILED or row.policy.is_finally:
         run.outcome = abort_on.outcome
-    tick.set_flag(row, "aborted")
+    tick.set_flag(row, TaskFlag.ABORTED_RUN)
     request_halt(tick, run, f"{row.name} aborted the run with exit code {code}", include_running=True)
     return True
 
@@ -219,9 +218,7 @@ def fail_attempt(
         return
     if continue_if_requested(tick, row, exit_code):
         return
-    delay = compute_retry_delay(
-        parse_policy(row.policy).retry, row.tries + 1, cause, tick.config.rng, exit_code=exit_code
-    )
+    delay = compute_retry_delay(row.policy.retry, row.tries + 1, cause, tick.config.rng, exit_code=exit_code)
     if delay is not None and (growth_problem := check_growth_limit(tick, row, cause)) is not None:
         first, line_end, rest = message.partition("\n")
         delay, message = None, f"{first}; {growth_problem}{line_end}{rest}"
@@ -285,7 +282,7 @@ def _was_applied(row: TaskRow, report: AttemptReport) -> bool:
     if row.attempt != report.attempt:
         return False
     if report.outcome is AttemptOutcome.SUCCEEDED:
-        return row.state is TaskState.SUCCEEDED or row.state is TaskState.DEFERRED or has_flag(row.policy, "repeats")
+        return row.state is TaskState.SUCCEEDED or row.state is TaskState.DEFERRED or row.policy.repeats
     return row.state in (TaskState.FAILED, TaskState.CANCELLED, TaskState.WAITING) and row.cause not in (
         None,
         FailureCause.LOST,
@@ -314,7 +311,7 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
         task = row.workflow, get_history_name(row)
         state.fleet.speeds.record(row.kind, worker.host, task, seconds, get_expected_s(state.history, row))
         seconds *= worker.speed
-    if parse_policy(row.policy).expected_duration_s is None:
+    if row.policy.expected_duration_s is None:
         state.history.record(row.workflow, get_history_name(row), seconds)
 
 

@@ -12,13 +12,13 @@ from warrener.core.errors import FailureCause
 from warrener.core.json_utils import dump_json
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskFlag, TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
+from warrener.scheduling.task_policy import APPROVED_CAUSE
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.run_throttle import has_active_child_run
 from warrener.workflow.spec.params import parse_params, resolve_params
-from warrener.workflow.spec.policy import APPROVED_CAUSE, parse_policy
 from warrener_services.scheduler.dispatch.candidates import build_placement_nodes
 from warrener_services.scheduler.handlers.claims import can_be_claimed
 from warrener_services.scheduler.handlers.reports import fail_attempt
@@ -72,7 +72,7 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
 
 def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
     """Apply a task's default decision after its approval has timed out."""
-    approve = parse_policy(row.policy).approve
+    approve = row.policy.approve
     if approve is not None and approve.default == "approve" and row.kind == TaskKind.APPROVE:
         specs = parse_params(get_approval_fields(row.spec), [])
         tick.transition(row, Transition.RESOLVE, message=None, output=dump_json(resolve_params(specs, {})))
@@ -192,8 +192,8 @@ def _extend_direct_dispatch(tick: Tick, row: TaskRow) -> bool:
 def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
     if _persist_extended_lease(tick, row) or _postpone_for_broker_outage(tick, row):
         return
-    policy = parse_policy(row.policy)
-    if policy.on_lost == "retry" and not policy.survives_worker:
+    policy = row.policy
+    if policy.on_lost == "retry" and TaskFlag.SURVIVES_WORKER not in row.flags:
         record_silence(tick, row.attempt_ref)
         if not is_holder_dead(tick, row) or not record_worker_crash(tick, row):
             requeue(tick, row)

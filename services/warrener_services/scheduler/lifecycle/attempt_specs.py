@@ -22,9 +22,9 @@ from warrener.db.rows.tasks import TaskRow, list_failed_tries
 from warrener.messages.heartbeats import get_worker_resources
 from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.retries import RESOURCE_BY_CAUSE, FailureNames, GrowableResource, get_failure_names
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.plan import get_spec_size_error
 from warrener.workflow.planning.unresolved_spec import apply_memory_growth, get_memory_bytes, resolve_spec
-from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -71,16 +71,16 @@ def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
     spec = _render_cached(tick, row, attempt)
     if not row.tries or not _can_grow(row, "memory"):
         return spec
-    return dump_json(apply_memory_growth(json.loads(spec), parse_policy(row.policy).retry, _list_failures(tick, row)))
+    return dump_json(apply_memory_growth(json.loads(spec), row.policy.retry, _list_failures(tick, row)))
 
 
-def build_attempt_policy(tick: Tick, row: TaskRow) -> str:
-    """Return a task's policy as JSON, with the timeout that applies to its current try."""
-    policy = parse_policy(row.policy)
+def build_attempt_policy(tick: Tick, row: TaskRow) -> TaskPolicy:
+    """Return a task's policy with the timeout that applies to its current try."""
+    policy = row.policy
     if not row.tries or policy.timeout_s is None or not _can_grow(row, "timeout"):
-        return row.policy
+        return policy
     timeout_s = policy.retry.compute_amount("timeout", policy.timeout_s, _list_failures(tick, row)) or policy.timeout_s
-    return policy.model_copy(update={"timeout_s": timeout_s}).model_dump_json(exclude_defaults=True)
+    return policy.model_copy(update={"timeout_s": timeout_s})
 
 
 def render_next_spec(tick: Tick, row: TaskRow) -> str:
@@ -103,7 +103,7 @@ def check_next_spec(tick: Tick, row: TaskRow) -> str | None:
 
 def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
     """Return why a retry is pointless because it cannot get more time or memory, or None if a retry may help."""
-    resource, policy = RESOURCE_BY_CAUSE.get(cause), parse_policy(row.policy)
+    resource, policy = RESOURCE_BY_CAUSE.get(cause), row.policy
     if resource is None or not _can_grow(row, resource):
         return None
     initial = (
@@ -131,7 +131,7 @@ def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
         return row.spec
     key = (row.ref, attempt)
     if key not in tick.rendered_specs:
-        retry = parse_policy(row.policy).retry
+        retry = row.policy.retry
         overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
         with tick.cpu.step(row):
             tick.rendered_specs[key] = render_spec(tick, row, attempt, overrides)
@@ -139,7 +139,7 @@ def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
 
 
 def _can_grow(row: TaskRow, resource: GrowableResource) -> bool:
-    grow = parse_policy(row.policy).retry.grow
+    grow = row.policy.retry.grow
     return grow is not None and (grow.memory if resource == "memory" else grow.timeout) is not None
 
 

@@ -20,7 +20,6 @@ from warrener.scheduling.retries import compute_retry_delay
 from warrener.workflow.planning.definition import MAX_TOTAL_TASKS, WorkflowDefinition
 from warrener.workflow.planning.revision import is_extension_of
 from warrener.workflow.planning.submission import SubmissionPlanner, build_run_row, get_run_context
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
 from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
@@ -44,7 +43,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
     """
     loaded = tick.tx.runs.get_child(row.ref)
     previous = None if loaded is None else tick.runs.get_current(loaded)
-    resumes = parse_policy(row.policy).retry.child != "fresh"
+    resumes = row.policy.retry.child != "fresh"
     if previous is None:
         _create_child_run(tick, row)
     elif row.can_resume and previous.state in _ACTIVE_STATES:
@@ -73,7 +72,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
 
 def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
     """Start an attempt of a task that consists of waiting for its child run."""
-    timeout_s = parse_policy(build_attempt_policy(tick, row)).timeout_s
+    timeout_s = build_attempt_policy(tick, row).timeout_s
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
     tick.transition(
         row, Transition.DEFER, cause=None, message=_format_child_message(child), due_at=due_at, attempt=row.attempt + 1,
@@ -84,7 +83,7 @@ def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
 def _get_child_priority(tick: Tick, row: TaskRow) -> int | None:
     """Return the priority for a task's child run, or None if the child's tasks keep their own priorities."""
     parent = tick.runs.read_many({row.run})[row.run]
-    priority = (parse_policy(row.policy).base_urgency or row).priority
+    priority = row.own_urgency.priority
     return None if parent.priority is None and priority == DEFAULT_PRIORITY else priority
 
 
@@ -114,7 +113,7 @@ def on_parent_due(tick: Tick, row: TaskRow) -> None:
     if child.state == RunState.SUCCEEDED:
         finish_parent_task(tick, child)
         return
-    timeout_s = parse_policy(build_attempt_policy(tick, row)).timeout_s
+    timeout_s = build_attempt_policy(tick, row).timeout_s
     if timeout_s is None or row.dispatched_at is None:
         return  # An operator restarted the child run while the task's completion was postponed.
     if (timeout_at := row.dispatched_at + timedelta(seconds=timeout_s)) > tick.now:
@@ -186,8 +185,8 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
         child.accepted_at = max(tick.now, previous.accepted_at + timedelta(milliseconds=2))
     child.id = new_run_id(child.accepted_at, parent.shard, tick.config.rng)
     child.key, child.parent, child.parent_n = child.id, row.run, row.n
-    child.logical_time, child.task_class = parent.logical_time, parse_policy(row.policy).task_class or None
-    child.retry_class = parse_policy(row.policy).retry_class
+    child.logical_time, child.task_class = parent.logical_time, row.policy.task_class or None
+    child.retry_class = row.policy.retry_class
     planner = SubmissionPlanner(definition)
     try:
         plan = tick.prepare_plan(planner.plan(child, request.params))
@@ -201,7 +200,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message} (limit: {MAX_TOTAL_TASKS:,})")
     tick.runs.save_definition(definition)
     tick.runs.add(child)
-    if parse_policy(row.policy).base_urgency is not None:
+    if row.base_urgency is not None:
         tick.changes.forwarded_commands.append(NewRunCommand(child.id, "inherit_urgency", tick.now))
     # This comes first, because the child's tasks share the slot that the parent task takes.
     _defer_to_child(tick, row, child)
@@ -234,7 +233,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     if row is None or row.state is not TaskState.DEFERRED or row.message != _format_child_message(child):
         return  # The task is no longer waiting for this child run.
     # Like any other task, it succeeds if its work was done before the cancellation took effect.
-    is_done = child.state == RunState.SUCCEEDED and not has_flag(row.policy, "repeats")
+    is_done = child.state == RunState.SUCCEEDED and not row.policy.repeats
     if row.cause == FailureCause.CANCELLED and not is_done:
         tick.transition(row, Transition.CANCEL, message=f"its child run {child.id} was cancelled with it")
         return
@@ -247,7 +246,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     if row.cause == FailureCause.TIMEOUT:
         cause, outcome = FailureCause.TIMEOUT, "exceeded this task's timeout and was cancelled"
     message = f"its child run {child.id} {outcome}"
-    delay = compute_retry_delay(parse_policy(row.policy).retry, row.tries + 1, cause, tick.config.rng)
+    delay = compute_retry_delay(row.policy.retry, row.tries + 1, cause, tick.config.rng)
     if delay is None:
         tick.transition(row, Transition.FAIL, cause=cause, message=message, tries=row.tries + 1)
     else:
@@ -259,7 +258,7 @@ def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
 
     Many child runs can finish at the same time, so the CPU budget may postpone this to `on_parent_due`.
     """
-    has_templates = has_flag(row.policy, "repeats") or has_flag(row.policy, "uses_events")
+    has_templates = row.policy.repeats or row.policy.uses_events
     if has_templates and not tick.cpu.allows(row):
         tick.mark_dirty(row)
         row.due_at = tick.now

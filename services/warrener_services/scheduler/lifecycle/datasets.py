@@ -30,7 +30,7 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
 
     The task's run can then inherit the priority of the tasks that are waiting for those partitions.
     """
-    if "uses_events" not in row.policy or row.parent is not None or row.state in FINAL_TASK_STATES:
+    if not row.policy.uses_events or row.parent is not None or row.state in FINAL_TASK_STATES:
         return
     unresolved_spec, partitions = parse_unresolved_spec(row), []
     for product in (
@@ -52,7 +52,7 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
 
 def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any) -> None:
     """Mark a task as succeeded and publish its results. The task fails instead if a `produces` template fails."""
-    if "uses_events" in row.policy:
+    if row.policy.uses_events:
         try:
             unresolved_spec = parse_unresolved_spec(row)
             notes = _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")

@@ -21,6 +21,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks, find_downstream
 from warrener.scheduling.ordering import NEVER, get_initial_level
+from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.timetables.deadlines import get_next_wall_time
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
@@ -32,7 +33,6 @@ from warrener.workflow.scheduling_policy import (
     apply_task_classes,
     load_active_policy,
 )
-from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.targets_config import (
     EMPTY_TARGETS_CONFIG,
     NO_ACTIVE_TARGETS,
@@ -202,7 +202,7 @@ def build_task_row(
         workflow=run.workflow,
         spec=task.spec_json,
         templated=task.is_unresolved,
-        policy=task.policy_json,
+        policy=parse_policy(task.policy.text),  # Share one object with the rows that are read later.
         priority=task.priority,
         slots=task.slots,
         deadline_at=latest_deadline
@@ -297,4 +297,4 @@ def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
     """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
     ref = run.parent_task
     row = None if ref is None else tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
-    return NEVER if row is None else (parse_policy(row.policy).base_urgency or row).deadline_at
+    return NEVER if row is None else row.own_urgency.deadline_at

@@ -12,7 +12,6 @@ from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.unresolved_spec import evaluate_until
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.map_readers import is_reader, save_page
 from warrener_services.scheduler.lifecycle.waits import get_approval_cause
 from warrener_services.scheduler.tick.tick import Tick
@@ -30,7 +29,7 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
     Returns:
         False if the task does not repeat or its loop is complete, in which case the caller marks it as succeeded.
     """
-    if not has_flag(row.policy, "repeats"):
+    if not row.policy.repeats:
         return False
     if is_reader(row):
         save_page(tick, row, output)
@@ -64,9 +63,7 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
 
 def continue_if_requested(tick: Tick, row: TaskRow, exit_code: int | None) -> bool:
     """Schedule another attempt if a job saved a checkpoint and exited with `continue_exit`. Return whether it did."""
-    if exit_code is None or not has_flag(row.policy, "continue_exit") or row.state is TaskState.CANCELLING:
-        return False
-    if exit_code != parse_policy(row.policy).continue_exit:
+    if not exit_code or exit_code != row.policy.continue_exit or row.state is TaskState.CANCELLING:
         return False
     tick.record_attempt(row, Transition.REPEAT, None, "it saved a checkpoint and will resume", exit_code)
     tick.transition(

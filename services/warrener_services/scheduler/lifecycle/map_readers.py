@@ -20,6 +20,7 @@ from warrener.core.validation import describe_value, format_name
 from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import (
     MAX_ITEM_FILE_BYTES,
     MAX_ITEM_FILE_LINES,
@@ -28,7 +29,6 @@ from warrener.workflow.planning.map_items import (
     parse_item_chunk,
 )
 from warrener.workflow.planning.unresolved_spec import build_context
-from warrener.workflow.spec.policy import TaskPolicy, parse_policy
 from warrener.workflow.templates.compiler import compile_template
 from warrener.workflow.templates.filters import RenderBudget, TemplateError
 from warrener_services.scheduler.state.maps import MapItemTemplate
@@ -53,7 +53,7 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if the file path cannot be rendered or is invalid.
     """
-    map_task, item_policy = template.task, parse_policy(template.policy)
+    map_task, item_policy = template.task, template.policy
     policy = TaskPolicy(
         allow_failure=True,
         repeats=True,
@@ -71,7 +71,7 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         workflow=map_task.workflow,
         spec=dump_json(_build_first_request(tick, template).to_payload()),
         templated=False,
-        policy=policy.model_dump_json(exclude_defaults=True),
+        policy=policy,
         priority=map_task.priority,
         slots=1,
         deadline_at=map_task.deadline_at,

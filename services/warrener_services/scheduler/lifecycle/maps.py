@@ -24,7 +24,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskState, 
 from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.joins import ON_EACH, EdgeVerdict, evaluate_edge
+from warrener.scheduling.joins import ON_EACH, EdgeVerdict, JoinMode, evaluate_edge
 from warrener.scheduling.maps import (
     MAX_ITEMS_PER_TICK,
     count_startable_items,
@@ -32,6 +32,7 @@ from warrener.scheduling.maps import (
     is_tolerated,
     parse_map_policy,
 )
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import (
     MAX_ITEMS_CHARS,
     ItemChunk,
@@ -47,7 +48,6 @@ from warrener.workflow.planning.unresolved_spec import (
     evaluate_when,
     resolve_spec,
 )
-from warrener.workflow.spec.policy import is_teardown, parse_policy
 from warrener.workflow.templates.filters import RenderBudget, TemplateError
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
@@ -238,7 +238,7 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
 
 def discard_items(tick: Tick, row: TaskRow) -> None:
     """Discard the previous items of a task that was rerun and finished without items, or that is no longer a map."""
-    if row.templated and '"for_each"' in row.spec and (old := get_map_row(tick, row.ref)) is not None:
+    if row.for_each and (old := get_map_row(tick, row.ref)) is not None:
         tick.save_map(MapRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
 
@@ -290,7 +290,7 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
         if active_map.row.ended == active_map.row.created:
             _finish_map(tick, active_map, template)
         return
-    if run.state != RunState.RUNNING and not is_teardown(template.policy):
+    if run.state != RunState.RUNNING and not template.policy.is_teardown:
         return  # The map is about to be cancelled.
     if not active_map.row.size:
         _advance_file_reader(tick, active_map.row, template, run)
@@ -433,6 +433,7 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str)
         unmet_needs=0,
         level=map_task.level,
         minus_path_s=map_task.minus_path_s,
+        base_urgency=map_task.base_urgency,
         project=map_task.project,
         parent=map_task.n,
         owner=map_task.owner,
@@ -458,12 +459,10 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
     return active_map.template
 
 
-def get_item_policy(map_task: TaskRow) -> str:
+def get_item_policy(map_task: TaskRow) -> TaskPolicy:
     """Return the policy for a map's items. Items may fail without failing the run, because only the map counts."""
-    policy = parse_policy(map_task.policy).model_copy(update={"allow_failure": True})
-    return policy.model_dump_json(
-        exclude_defaults=True, exclude={"handles_failure", "join", "delay_s", "approve", "outdated"}
-    )
+    map_only = {"handles_failure": False, "join": JoinMode.ALL_SUCCEEDED, "delay_s": None, "approve": None}
+    return map_task.policy.model_copy(update={**map_only, "allow_failure": True})
 
 
 def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None = None) -> bool:

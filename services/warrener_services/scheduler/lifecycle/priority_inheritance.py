@@ -13,7 +13,6 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key
 from warrener.scheduling.ordering import Urgency, combine_urgencies, get_aged_level, inherit_urgency
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
 from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
@@ -57,7 +56,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
     """Request an update of a run's inherited urgency after its tasks were reopened or changed, if it may have any."""
     names = [ancestor.id for ancestor in list_run_ancestry(tick, run.id)]
     if any(
-        has_flag(row.policy, "base_urgency") or has_flag(row.policy, "uses_events") for row in rows
+        row.base_urgency is not None or row.policy.uses_events for row in rows
     ) or tick.tx.events.inherited_urgencies.get(names):
         tick.changes.forwarded_commands.append(NewRunCommand(run.id, "inherit_urgency", tick.now))
         tick.state.schedule_poll(tick.now)
@@ -65,8 +64,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
 
 def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -> None:
     """Set a task's priority, deadline and critical path to the more urgent of its own and the inherited values."""
-    policy, current = parse_policy(row.policy), Urgency(row.priority, row.deadline_at, -row.minus_path_s)
-    own = policy.base_urgency or current
+    own, current = row.own_urgency, Urgency(row.priority, row.deadline_at, -row.minus_path_s)
     effective = own if inherited is None else inherit_urgency(own, inherited)
     if effective == current:
         return
@@ -76,9 +74,7 @@ def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -
         deadline_at=effective.deadline_at,
         minus_path_s=-effective.path_s,
         level=get_aged_level(effective.priority, tick.now - (row.ready_at or tick.now)),
-        policy=policy.model_copy(update={"base_urgency": None if effective == own else own}).model_dump_json(
-            exclude_defaults=True
-        ),
+        base_urgency=None if effective == own else own,
     )
     if row.state is TaskState.READY:
         tick.update_task(row, scheduling_key=compute_initial_key(tick.state, row))

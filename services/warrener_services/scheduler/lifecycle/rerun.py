@@ -29,7 +29,6 @@ from warrener.scheduling.joins import ON_EACH, ON_STARTED, EdgeVerdict, JoinMode
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import group_generated_tasks
 from warrener.workflow.planning.submission import get_run_context
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.loops import reset_iterations
@@ -99,11 +98,7 @@ class RunGraph:
                 and (before := self.rows[need]).state in FINAL_TASK_STATES
             ):
                 seen[n] |= evaluate_edge(condition, before.state, get_chosen_case(before))
-        takes_any = {
-            n
-            for n in seen
-            if EdgeVerdict.SATISFIED in seen[n] and parse_policy(self.rows[n].policy).join is JoinMode.ANY
-        }
+        takes_any = {n for n in seen if EdgeVerdict.SATISFIED in seen[n] and self.rows[n].policy.join is JoinMode.ANY}
         return self.unsuccessful - ({n for n in seen if EdgeVerdict.BROKEN in seen[n]} - takes_any)
 
     @property
@@ -112,14 +107,13 @@ class RunGraph:
         return {
             n
             for n, row in self.rows.items()
-            if row.parent is None
-            and (has_flag(row.policy, "sets_result") or parse_policy(row.policy).abort_on is not None)
+            if row.parent is None and (row.policy.sets_result or row.policy.abort_on is not None)
         }
 
     @property
     def final_tasks(self) -> set[int]:
         """The `finally` tasks, which start after all other tasks have finished."""
-        return {n for n, row in self.rows.items() if row.parent is None and has_flag(row.policy, "is_finally")}
+        return {n for n, row in self.rows.items() if row.parent is None and row.policy.is_finally}
 
     @property
     def started_cleanups(self) -> set[int]:
@@ -141,7 +135,7 @@ class RunGraph:
 
     def are_all_final_tasks(self, tasks: Iterable[int]) -> bool:
         """Return whether all of these tasks are `finally` tasks or items of one."""
-        return all(has_flag(self.rows[n].policy, "is_finally") for n in tasks)
+        return all(self.rows[n].policy.is_finally for n in tasks)
 
     def collect_downstream(self, tasks: Iterable[int]) -> set[int]:
         """Return these tasks and everything downstream of them, including the `finally` tasks."""
@@ -219,7 +213,7 @@ def _is_stopping(row: TaskRow) -> bool:
 
 def is_cleanup(row: TaskRow) -> bool:
     """Return whether a task is a cleanup task."""
-    return has_flag(row.policy, "is_cleanup")
+    return row.policy.is_cleanup
 
 
 def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for it to finish") -> None:
@@ -325,7 +319,7 @@ def select_fresh_maps(graph: RunGraph, rerun: set[int], named: set[int]) -> set[
             raise InvalidStateError(
                 f"{row.name} is a single item; to recompute the item list, name its map, {graph.rows[row.parent].name}"
             )
-    maps = {n for n in rerun if is_map(graph.rows[n])}
+    maps = {n for n in rerun if graph.rows[n].for_each}
     if not maps:
         raise InvalidStateError("there is no item list to recompute, because no map would be rerun; name the map")
     return maps
@@ -390,7 +384,7 @@ def reopen_tasks(
     for n in sorted(rerun):
         _reset_task(tick, rows[n], unmet[n])
     for n, items in graph.group_items_by_map(rerun - dropped_items).items():
-        if is_map(rows[n]) and not (n in relisted and n in rerun):
+        if rows[n].for_each and not (n in relisted and n in rerun):
             update_item_specs(tick, rows[n], items)
     for override in overrides.values():
         override()
@@ -408,7 +402,7 @@ def reopen_tasks(
 
 def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
     """Mark the tasks that reopened tasks had generated for `remove_outdated_tasks`, and return their names."""
-    adders = {graph.rows[n].name for n in rerun if has_flag(graph.rows[n].policy, "generates_tasks")}
+    adders = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
     is_in_parts = run.id in tick.state.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
     text = tick.runs.get_definition(run.digest) if adders and not is_in_parts else None
     added = {} if text is None else group_generated_tasks(json.loads(text))
@@ -448,7 +442,7 @@ def _reset_resume_points(tick: Tick, graph: RunGraph, rerun: set[int], discarded
 
 def _always_resumes(row: TaskRow) -> bool:
     is_unfinished = row.kind == TaskKind.WORKFLOW and row.state is not TaskState.SUCCEEDED
-    return is_unfinished and parse_policy(row.policy).retry.child == "always_resume"
+    return is_unfinished and row.policy.retry.child == "always_resume"
 
 
 def _restart_task(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:
@@ -542,7 +536,7 @@ def _reopen_maps(
     ended = [graph.rows[n].ref for n in rerun - relisted.union(skipped) if graph.rows[n].state in FINAL_TASK_STATES]
     partly = {n for need, n, condition in graph.needs if need in rerun and condition == ON_EACH}
     # A revised task may have a map row although it is no longer a map.
-    maps = {ref: stored_map for ref, stored_map in _load_maps(tick, ended).items() if is_map(graph.rows[ref.n])}
+    maps = {ref: stored_map for ref, stored_map in _load_maps(tick, ended).items() if graph.rows[ref.n].for_each}
     for ref, stored_map in maps.items():
         if ref.n in partial_maps and ref.n not in discarded:
             continue
@@ -562,11 +556,6 @@ def _reopen_maps(
         ]
         reopen_map(tick, stored_map, number[ref.n], sum(map(counts_as_failed, unchanged)))
     return found
-
-
-def is_map(row: TaskRow) -> bool:
-    """Return whether a task is a map, that is, whether it has `for_each`."""
-    return row.templated and "for_each" in json.loads(row.spec)
 
 
 def _find_downstream(graph: RunGraph, start: set[int], follows: Callable[[int, str | None], bool]) -> set[int]:
@@ -617,7 +606,7 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
     row.unmet_needs = unmet
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
-    if has_flag(row.policy, "repeats") and not is_reader(row):
+    if row.policy.repeats and not is_reader(row):
         reset_iterations(tick, row)
 
 

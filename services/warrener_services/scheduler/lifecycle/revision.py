@@ -20,8 +20,8 @@ from typing import Any
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TAKEN_OUT, SkipReason, TaskState, Transition
-from warrener.db.rows.commands import AuditEntry
+from warrener.core.task_states import TAKEN_OUT, SkipReason, TaskFlag, TaskState, Transition
+from warrener.db.rows.commands import AuditEntry, parse_detail
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.graph import list_run_windows, validate_run_windows
@@ -36,7 +36,6 @@ from warrener.workflow.planning.revision import (
     has_work_changed,
 )
 from warrener.workflow.planning.submission import get_run_context
-from warrener.workflow.spec.policy import has_flag
 from warrener_services.scheduler.lifecycle.admission import deployment_problems, get_queue_priority
 from warrener_services.scheduler.lifecycle.expansion import (
     LARGE_RUN_TASKS,
@@ -99,7 +98,7 @@ class RunRevision:
     def can_keep_map_items(self, tick: Tick, row: TaskRow) -> bool:
         """Return whether a task is a map that can take its new spec and keep its current items."""
         before, after = self.before.get(row.name), self.after[row.name]
-        if has_flag(row.policy, "outdated") and not has_stored_items(tick, row, after.items):
+        if TaskFlag.OUTDATED in row.flags and not has_stored_items(tick, row, after.items):
             return False  # An earlier revision changed the item list.
         return (
             before is not None
@@ -143,7 +142,7 @@ def revise_run(
     revision = _plan_revision(tick, run, graph, detail)
     rows = {row.name: row for row in graph.rows.values() if row.parent is None}
     started = {name for name, row in rows.items() if _has_started(row)}
-    outdated = {name for name in rows.keys() & revision.after.keys() if has_flag(rows[name].policy, "outdated")}
+    outdated = {name for name in rows.keys() & revision.after.keys() if TaskFlag.OUTDATED in rows[name].flags}
     reworked = revision.reworked | outdated
     named = started & (revision.changed | outdated) & {*detail.get("must", ())}
     _reject_started_tasks(tick, revision, [rows[name] for name in sorted(named)])
@@ -279,7 +278,7 @@ def _update_continuing_tasks(
         else:
             copy_urgency(tick, row, revision.build_task_row(row.name))
         if row.name in reworked:
-            tick.set_flag(row, "outdated")
+            tick.set_flag(row, TaskFlag.OUTDATED)
         if tick.state.maps.get(row.ref) is not None:
             maps.add(row.n)
     return maps
@@ -330,7 +329,7 @@ def apply_latest_specs(
     for row in (graph.rows[n] for n in rerun if n != skipped and graph.rows[n].name in revision.after):
         if row.n not in maps:
             _replace_task_spec(tick, row, revision)
-        elif has_flag(row.policy, "outdated") and (row.n in relisted or get_map_row(tick, row.ref) is None):
+        elif TaskFlag.OUTDATED in row.flags and (row.n in relisted or get_map_row(tick, row.ref) is None):
             if items := revision.after[row.name].items:
                 save_items(tick, run.id, row.n, items)
             _replace_task_spec(tick, row, revision)
@@ -339,7 +338,7 @@ def apply_latest_specs(
 
 
 def _is_revision_entry(entry: AuditEntry) -> bool:
-    return entry.action == "change" or (entry.action == "rerun" and '"digest"' in (entry.detail or ""))
+    return entry.action == "change" or (entry.action == "rerun" and "digest" in parse_detail(entry.detail))
 
 
 def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str, Any]) -> RunRevision:
@@ -409,14 +408,14 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
         close_map(tick, row.ref)
         discard_items(tick, row)
     source = revision.build_task_row(row.name)
-    if row.name in revision.reworked or has_flag(row.policy, "outdated"):
+    if row.name in revision.reworked or TaskFlag.OUTDATED in row.flags:
         tick.reset_resume_point(row)
     clear_wait_state(tick, row)
     if row.state is TaskState.READY:
         # Its position in the ready queue depends on the fields that change.
         tick.transition(row, Transition.HOLD, due_at=None)
     row.kind, row.policy, row.priority, row.slots = source.kind, source.policy, source.priority, source.slots
-    row.scheduling_key = source.scheduling_key
+    row.scheduling_key, row.flags, row.base_urgency = source.scheduling_key, TaskFlag.NONE, None
     row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
     text = (
         dump_json(carry_over_wait(row, task.spec)) if task.policy.uses_events and task.is_unresolved else task.spec_json
@@ -441,11 +440,9 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
     tick.revised_edges[run.id] = followers
     for n, row in after.rows.items():
         # A started task keeps its spec, but a newly added cleanup task must still be notified when it finishes.
-        cleaned = not has_flag(row.policy, "has_cleanup") and any(
-            has_flag(entry.policy, "is_cleanup") for _, entry in followers[n]
-        )
+        cleaned = not row.policy.has_cleanup and any(entry.policy.is_cleanup for _, entry in followers[n])
         if cleaned:
-            tick.set_flag(row, "has_cleanup")
+            tick.replace_policy(row, row.policy.model_copy(update={"has_cleanup": True}))
         if row.parent is None and row.fanout != len(followers[n]):
             row.fanout = len(followers[n])
             tick.replace_spec(row, row.spec, templated=row.templated)
@@ -458,7 +455,7 @@ def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
     elif is_idle(row):
         tick.transition(row, Transition.UNDEFER)
     if row.state is TaskState.WAITING:
-        if run.final_task_count is not None and has_flag(row.policy, "is_finally"):
+        if run.final_task_count is not None and row.policy.is_finally:
             run.final_task_count = run.final_task_count - 1 or None
         tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message=TAKEN_OUT)
 
@@ -519,7 +516,7 @@ def build_generated_revision(tick: Tick, run: RunRow, row: TaskRow, output: Json
     Raises:
         InvalidStateError: If the output defines invalid tasks, or the run is too large to be revised.
     """
-    text = tick.runs.get_definition(run.digest) if has_flag(row.policy, "generates_tasks") else None
+    text = tick.runs.get_definition(run.digest) if row.policy.generates_tasks else None
     if text is None or not (has_tasks(output) or row.name in group_generated_tasks(json.loads(text))):
         return None
     reject_large_run(run)

@@ -13,11 +13,10 @@ from collections.abc import Collection, Iterable, Sequence
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, HALTED_PREFIX, InterimRunResult, compute_interim_result
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
 from warrener.db.rows.commands import CANCEL_ALL_DETAIL, NewRunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.child_runs import finish_parent_task
 from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.successors import (
@@ -32,7 +31,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def reads_run_outcome(row: TaskRow) -> bool:
     """Return whether a task is a `finally` task that reads its run's outcome or the results of other tasks."""
-    return row.templated and has_flag(row.policy, "is_finally") and "run_status" in json.loads(row.spec)
+    return row.templated and row.policy.is_finally and "run_status" in json.loads(row.spec)
 
 
 def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> None:
@@ -46,7 +45,7 @@ def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[T
 
     The run's counts cannot be used for this, because they include the results of the `finally` tasks.
     """
-    work = [row for row in rows if not has_flag(row.policy, "is_finally")]
+    work = [row for row in rows if not row.policy.is_finally]
     if not rerun or any(row.state not in FINAL_TASK_STATES for row in work):
         return  # The `finally` tasks get the outcome later, when the other tasks have finished.
     outcome = compute_interim_result(
@@ -64,12 +63,12 @@ def reset_run_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], rerun:
     If only `finally` tasks are rerun, aborts by other tasks remain in effect. The outcome also remains if a
     `sets_result` task is not rerun.
     """
-    final_tasks = [row for row in rows if has_flag(row.policy, "is_finally")]
+    final_tasks = [row for row in rows if row.policy.is_finally]
     is_only_final = {row.n for row in final_tasks}.issuperset(rerun)
     for row in filter(_get_task_abort_outcome, rows):
         if row.n in rerun or not is_only_final:
-            tick.set_flag(row, "aborted", value=False)
-    if not any(has_flag(row.policy, "sets_result") and row.n not in rerun for row in rows):
+            tick.set_flag(row, TaskFlag.ABORTED_RUN, value=False)
+    if not any(row.policy.sets_result and row.n not in rerun for row in rows):
         run.outcome = _get_abort_outcome(final_tasks) or _get_abort_outcome(rows)
 
 
@@ -81,10 +80,8 @@ def _get_abort_outcome(rows: Iterable[TaskRow]) -> str | None:
 
 def _get_task_abort_outcome(row: TaskRow) -> str | None:
     """Return the outcome with which a task aborted its run, or None if no such abort is in effect."""
-    policy = parse_policy(row.policy) if has_flag(row.policy, "abort_on") else None
-    if policy is None or policy.abort_on is None:
-        return None
-    return policy.abort_on.outcome if policy.aborted else None
+    abort_on = row.policy.abort_on
+    return abort_on.outcome if abort_on is not None and TaskFlag.ABORTED_RUN in row.flags else None
 
 
 _MAX_FAILURES_CHECKED = 1_000
@@ -164,4 +161,4 @@ def _start_final_tasks(tick: Tick, run: RunRow) -> None:
 
 
 def _is_waiting_final_task(row: TaskRow) -> bool:
-    return is_joining(row) and (has_flag(row.policy, "is_finally") or find_row_fault(row) is not None)
+    return is_joining(row) and (row.policy.is_finally or find_row_fault(row) is not None)

@@ -28,7 +28,6 @@ from warrener.db.rows.commands import NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import RunSite
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.state.workers.site_directories import build_stable_location
 from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
@@ -84,7 +83,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
     # for the full timeout.
     cutoff = tick.now if run.id in tick.state.site_monitor.failing else tick.now - tick.config.site_lost_after
     blocked = (row for row in ready if uses_run_directory(row) and row.ready_at is not None and row.ready_at <= cutoff)
-    failing = [row for row in blocked if parse_policy(row.policy).on_site_lost == "fail"]
+    failing = [row for row in blocked if row.policy.on_site_lost == "fail"]
     for row in failing:
         message = (
             f"site {parse_site_name(run.site)}, which has the run's files, is unavailable; "
@@ -135,7 +134,7 @@ def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None
 
 def uses_run_directory(row: TaskRow) -> bool:
     """Return whether a task may use its run's directory."""
-    return row.task_queue in SITE_BOUND_QUEUES or has_flag(row.policy, "allows_cross_site")
+    return row.task_queue in SITE_BOUND_QUEUES or row.policy.allows_cross_site
 
 
 def get_required_location(tick: Tick, row: TaskRow) -> str | None:
@@ -146,11 +145,7 @@ def get_required_location(tick: Tick, row: TaskRow) -> str | None:
     location = tick.state.fleet.site_directories.resolve_location(location)
     if row.site == parse_site_name(location) or (not row.site and row.task_queue in SITE_BOUND_QUEUES):
         return location
-    return (
-        location
-        if has_flag(row.policy, "allows_cross_site") and _must_stay_at_site(tick, row, location)
-        else row.site or None
-    )
+    return location if row.policy.allows_cross_site and _must_stay_at_site(tick, row, location) else row.site or None
 
 
 def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
@@ -163,15 +158,13 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
     if not row.site and any(worker.site == location for worker in fleet.list_available(row.task_queue, now)):
         return True
     site_workers = (worker for worker in fleet if worker.site == location and worker.kind in SITE_BOUND_KINDS)
-    return parse_policy(row.policy).on_site_lost != "wait" and not any(
-        fleet.is_alive(worker.name, now) for worker in site_workers
-    )
+    return row.policy.on_site_lost != "wait" and not any(fleet.is_alive(worker.name, now) for worker in site_workers)
 
 
 def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
     """Return an error if a workflow revision has moved a task away from the site of its run's directory."""
     site = parse_site_name(tick.state.sites.get(row.run)) if row.site else ""
-    if site in ("", row.site) or parse_policy(row.policy).run_site != row.site:
+    if site in ("", row.site) or row.policy.run_site != row.site:
         return None
     return f"its run's directory is at site {site}, and cannot move to site {row.site}; submit a new run instead"
 
@@ -180,7 +173,7 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
     """Pin a run to a location when the first task that uses the run's directory is claimed."""
     if row.run in tick.state.sites or not uses_run_directory(row) or (run := tick.runs.get_for_update(row.run)) is None:
         return
-    if named := parse_policy(row.policy).run_site:
+    if named := row.policy.run_site:
         location = (
             location
             if named == parse_site_name(location)
@@ -214,12 +207,12 @@ def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | 
     Two site names that refer to the same directory count as one site.
     """
     bound = tick.state.sites.get(row.run)
-    if bound is None or bound == location or not has_flag(row.policy, "allows_cross_site"):
+    if bound is None or bound == location or not row.policy.allows_cross_site:
         return None
     run_dir, worker_dir = map(tick.state.fleet.site_directories.get_directory_suffix, (bound, location))
     if run_dir and run_dir == worker_dir:
         return None
-    waits = parse_policy(row.policy).on_site_lost == "wait"
+    waits = row.policy.on_site_lost == "wait"
     timeout_s = None if waits else tick.config.site_lost_after.total_seconds()
     return RunSite(name=parse_site_name(bound), site_dir_id=run_dir, unreachable_timeout_s=timeout_s)
 

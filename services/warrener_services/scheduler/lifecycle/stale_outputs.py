@@ -18,7 +18,6 @@ from warrener.core.task_states import TAKEN_OUT, SkipReason, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import MAX_STALE_RANGES
-from warrener.workflow.spec.policy import has_flag
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -48,7 +47,7 @@ def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
 
 def mark_ended_task(tick: Tick, row: TaskRow) -> None:
     """Update a run's stale outputs after one of its tasks has finished."""
-    if row.parent is None and row.templated and '"for_each"' in row.spec:
+    if row.for_each:
         run = tick.runs.get_for_update(row.run)
         if run is not None and run.stale_outputs is not None:
             _store_ranges(
@@ -58,7 +57,7 @@ def mark_ended_task(tick: Tick, row: TaskRow) -> None:
     if row.first_attempt is None or not _has_outputs(row) or row.state in (TaskState.SUCCEEDED, TaskState.CANCELLED):
         return
     is_overridden = row.cause == SkipReason.REQUESTED and row.message != TAKEN_OUT
-    if is_overridden or (row.state is TaskState.FAILED and has_flag(row.policy, "repeats")):
+    if is_overridden or (row.state is TaskState.FAILED and row.policy.repeats):
         # An operator who skipped the task may rely on its files, and a loop keeps those of its finished iterations.
         return
     if (run := tick.runs.get_for_update(row.run)) is not None:
@@ -75,9 +74,11 @@ def list_stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
 
 
 def _has_outputs(row: TaskRow) -> bool:
-    if row.kind == TaskKind.STAGE:
-        return '"items"' in row.spec  # A map's reader task has no items to stage.
-    return row.kind == TaskKind.JOB and '"outputs"' in row.spec
+    if row.kind not in (TaskKind.JOB, TaskKind.STAGE):
+        return False
+    spec = row.parse_spec()
+    # A map's reader is a stage task without items.
+    return ("items" if row.kind == TaskKind.STAGE else "outputs") in spec.get("template", spec)
 
 
 def _parse_ranges(run: RunRow) -> list[_StaleRange]:

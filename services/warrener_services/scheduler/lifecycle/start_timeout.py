@@ -6,7 +6,6 @@ from datetime import datetime, timedelta
 
 from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -17,7 +16,7 @@ _TIME_TO_CLAIM = timedelta(seconds=1)
 
 def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:
     """Return when a task expires unless it starts, or None if it has no start timeout or has already started."""
-    if "start_timeout_s" not in row.policy or row.ready_at is None:
+    if row.policy.start_timeout_s is None or row.ready_at is None:
         return None
     ends_at = tick.runs.get_start_deadline(row, _get_timeout_origin(tick, row, row.ready_at))
     if ends_at is None or _has_started(tick, row):
@@ -43,7 +42,7 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
     tick.transition(
         row,
         Transition.EXPIRE,
-        message=f"{reason} its start timeout of {parse_policy(row.policy).start_timeout_s:g} s",
+        message=f"{reason} its start timeout of {row.policy.start_timeout_s:g} s",
         worker=None,
     )
     return True

@@ -21,8 +21,8 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
+from warrener.scheduling.task_policy import APPROVED_CAUSE
 from warrener.workflow.planning.unresolved_spec import TaskResults, evaluate_switch, evaluate_when, resolve_spec
-from warrener.workflow.spec.policy import APPROVED_CAUSE, has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
 from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
@@ -120,10 +120,7 @@ def _is_cancelled(row: TaskRow) -> bool:
 
 def _is_cancel_awaited(row: TaskRow) -> bool:
     """Return whether a cleanup task or a following map item may be waiting for a cancelled task."""
-    try:
-        return row.parent is not None or parse_policy(row.policy).has_cleanup
-    except ValueError:
-        return True  # The row is corrupt. Assume that it has a cleanup task, which would otherwise wait forever.
+    return row.parent is not None or row.policy.has_cleanup
 
 
 def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
@@ -132,16 +129,16 @@ def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
     A corrupt task may be a cleanup task that the cancellation has spared. A corrupt `finally` task is cancelled like
     any other task, although other `finally` tasks may be waiting for it.
     """
-    if cancelled.parent is not None or has_flag(row.policy, "is_cleanup") or find_row_fault(row) is not None:
+    if cancelled.parent is not None or row.policy.is_cleanup or find_row_fault(row) is not None:
         return True
-    return has_flag(row.policy, "is_finally") and find_row_fault(cancelled) is not None
+    return row.policy.is_finally and find_row_fault(cancelled) is not None
 
 
 def _record_task_end(tick: Tick, row: TaskRow) -> None:
     """Apply the effects of a finished task on its map, its child run, handled failures and stale outputs."""
     if row.parent is not None:
         record_item_end(tick, row)
-    if row.state is TaskState.SUCCEEDED and has_flag(row.policy, "handles_failure"):
+    if row.state is TaskState.SUCCEEDED and row.policy.handles_failure:
         _excuse_handled_failures(tick, row)
     active_map = tick.state.maps.get(row.ref)
     if active_map is not None:
@@ -158,7 +155,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
 
 def can_handle_failure(row: TaskRow, condition: str | None) -> bool:
     """Return whether a task's success excuses the failure of a dependency with this edge condition."""
-    return condition in _FAILURE_CONDITIONS and has_flag(row.policy, "handles_failure")
+    return condition in _FAILURE_CONDITIONS and row.policy.handles_failure
 
 
 def is_joining(row: TaskRow) -> bool:
@@ -185,9 +182,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row:
         verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
     tick.mark_dirty(row)
     row.unmet_needs -= 1
-    decision, seen = evaluate_join(
-        parse_policy(row.policy).join, EdgeVerdict(row.join_verdicts or 0), verdict, row.unmet_needs
-    )
+    decision, seen = evaluate_join(row.policy.join, EdgeVerdict(row.join_verdicts or 0), verdict, row.unmet_needs)
     row.join_verdicts = int(seen) or None
     if verdict in (EdgeVerdict.VOID, EdgeVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
@@ -256,11 +251,7 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 def start_task(tick: Tick, row: TaskRow) -> None:
     """Start a task whose dependencies are met: evaluate its conditions and templates, and make it ready."""
-    if (
-        has_flag(row.policy, "is_cleanup")
-        and row.parent is None
-        and tick.runs.read_many({row.run})[row.run].rerun_pending
-    ):
+    if row.policy.is_cleanup and row.parent is None and tick.runs.read_many({row.run})[row.run].rerun_pending:
         # Wait, because the task that this one cleans up after may have been stopped only to be rerun.
         tick.mark_dirty(row)
         row.due_at = tick.now + _CLEANUP_RECHECK
@@ -364,7 +355,7 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
 
     A retry waits for neither.
     """
-    policy = parse_policy(row.policy)
+    policy = row.policy
     if policy.delay_s and not _check_delay(tick, row, policy.delay_s):
         return False
     if policy.approve is not None and row.cause != APPROVED_CAUSE and not row.tries:

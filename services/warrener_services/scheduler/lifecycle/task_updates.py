@@ -14,13 +14,12 @@ from typing import Any
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.kinds import TaskKind
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskFlag, TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import get_aged_level
 from warrener.workflow.planning.map_items import ItemChunk
 from warrener.workflow.planning.revision import get_item_source
 from warrener.workflow.planning.unresolved_spec import build_item_spec
-from warrener.workflow.spec.policy import has_flag
 from warrener_services.scheduler.lifecycle.child_runs import propagate_urgency_to_child
 from warrener_services.scheduler.lifecycle.map_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import EMPTY_SPEC, get_item_policy, get_map_row
@@ -29,7 +28,7 @@ from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_wait_state, is_blocked
 from warrener_services.scheduler.tick.tick import Tick
 
-_get_scheduling_fields = attrgetter("scheduling_key.planned", "priority", "slots", "deadline_at")
+_get_scheduling_fields = attrgetter("scheduling_key.planned", "priority", "slots", "deadline_at", "base_urgency")
 
 
 def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
@@ -68,7 +67,7 @@ def can_keep_items(row: TaskRow, source: TaskRow) -> bool:
         and get_item_source(old) == get_item_source(new)
         and new["task_numbers"].items()
         <= old["task_numbers"].items()  # Any other dependency may not have finished yet.
-        and all(has_flag(row.policy, flag) == has_flag(source.policy, flag) for flag in ("is_finally", "is_cleanup"))
+        and (row.policy.is_finally, row.policy.is_cleanup) == (source.policy.is_finally, source.policy.is_cleanup)
     )
 
 
@@ -108,10 +107,10 @@ def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> No
         if not is_reader(row) and (
             row.policy != policy or _get_scheduling_fields(row) != _get_scheduling_fields(map_task)
         ):
-            row.policy, row.scheduling_key = policy, map_task.scheduling_key.planned
+            row.scheduling_key, row.base_urgency = map_task.scheduling_key.planned, map_task.base_urgency
             row.priority, row.slots, row.deadline_at = map_task.priority, map_task.slots, map_task.deadline_at
-            tick.replace_spec(row, row.spec, templated=row.templated)
-    is_outdated = has_flag(map_task.policy, "outdated")
+            tick.replace_policy(row, policy)
+    is_outdated = TaskFlag.OUTDATED in map_task.flags
     if stale_items := [row for row in items if is_outdated or row.spec == EMPTY_SPEC]:
         for row, spec in _iter_item_specs(tick, map_task, json.loads(map_task.spec), stale_items):
             tick.replace_spec(row, dump_json(carry_over_wait(row, spec)), templated=True)

@@ -34,8 +34,8 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.events.rendering import compute_cache_key, describe_conditions, render_conditions
 from warrener.events.topics import AWAITS_WAIT, CACHE_WAIT, compute_short_digest, format_task_key
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, parse_limit_uses
+from warrener.scheduling.task_policy import APPROVED_CAUSE
 from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, resolve_spec
-from warrener.workflow.spec.policy import APPROVED_CAUSE, has_flag, parse_policy
 from warrener.workflow.templates.filters import RenderBudget
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -49,13 +49,13 @@ def is_blocked(row: TaskRow) -> bool:
 
 def is_unstarted(row: TaskRow) -> bool:
     """Return whether a task is unstarted, with conditions or a cache key that an upstream rerun would invalidate."""
-    is_queued = row.state is TaskState.READY and has_flag(row.policy, "uses_events")
+    is_queued = row.state is TaskState.READY and row.policy.uses_events
     return row.state is TaskState.WAITING or is_blocked(row) or is_queued
 
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Any]:
     """Return the unresolved spec of a task that awaits, produces, defers or is cached, and an empty one otherwise."""
-    unresolved_spec = json.loads(row.spec) if row.templated and has_flag(row.policy, "uses_events") else {}
+    unresolved_spec = json.loads(row.spec) if row.templated and row.policy.uses_events else {}
     return {"data": {}, "passed": {}, **unresolved_spec}
 
 
@@ -104,8 +104,8 @@ def start_wait(
     ticket: str | None = None,
 ) -> None:
     """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume an earlier wait."""
-    ticket, own = ticket or new_token(tick.config.rng), parse_policy(row.policy).base_urgency
-    priority, deadline_at, path_s = own or (row.priority, row.deadline_at, -row.minus_path_s)
+    ticket = ticket or new_token(tick.config.rng)
+    priority, deadline_at, path_s = row.own_urgency
     fields = {
         "run": row.run,
         "n": row.n,
@@ -223,7 +223,7 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
     if any(use.keep != KEEP_FOR_ATTEMPT for use in parse_limit_uses(row.limits)):
         # The task may already hold the limit that others are waiting for, so it is unlike any other.
         return format_task_key(row.ref)
-    run, policy = list_run_ancestry(tick, row.run)[0], parse_policy(row.policy)
+    run, policy = list_run_ancestry(tick, row.run)[0], row.policy
     placement = policy.model_dump_json(include={"task_class", "requires", "spread", "together"})
     constraints = [
         row.task_queue,
@@ -301,7 +301,7 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
 
 def get_approval_cause(row: TaskRow) -> str | None:
     """Return the `cause` that keeps an approved task from needing approval again when it is queued again."""
-    return None if parse_policy(row.policy).approve is None else APPROVED_CAUSE
+    return None if row.policy.approve is None else APPROVED_CAUSE
 
 
 def repeat_attempt(

@@ -10,6 +10,7 @@ from warrener.core.json_utils import Json
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.maps import MapPolicy
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.unresolved_spec import TaskResults
 
 
@@ -18,7 +19,7 @@ class MapItemTemplate:
     """A map's own task row, and the data that all of its items share."""
 
     task: TaskRow
-    policy: str
+    policy: TaskPolicy
     unresolved_spec: dict[str, Any]
     upstream_results: TaskResults
     followers: int = 0

@@ -21,7 +21,6 @@ from warrener.core.ids import TaskRef
 from warrener.db.rows.tasks import RunTimeRow, TaskRow
 from warrener.scheduling.credit import FREE_SOON_WINDOW
 from warrener.scheduling.placement.capacity import DEFAULT_SPREAD, estimate_p95_duration_s
-from warrener.workflow.spec.policy import parse_policy
 
 MIN_RUN_TIME_S = 0.01
 """Shorter run times are rounded up to this value, because the difference does not matter for scheduling."""
@@ -191,13 +190,13 @@ DEFAULT_DURATION_S = 1.0
 
 def get_expected_s(history: RunTimeHistory, row: TaskRow) -> float | None:
     """Return a task's expected run time: the declared value if there is one, otherwise the historical mean."""
-    declared_s = parse_policy(row.policy).expected_duration_s
+    declared_s = row.policy.expected_duration_s
     return history.get_expected_s(row.workflow, get_history_name(row)) if declared_s is None else declared_s
 
 
 def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
     """Return an upper bound for an attempt's run time: its timeout, else its 95th percentile, else infinity."""
-    policy = parse_policy(row.policy)
+    policy = row.policy
     if policy.timeout_s is not None:
         return math.inf if row.tries and policy.retry.grow and policy.retry.grow.timeout else policy.timeout_s
     seconds = get_expected_s(history, row)
@@ -209,7 +208,7 @@ def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
 
     A declared `expected_duration` without a timeout counts as infinite, because nothing enforces it.
     """
-    policy = parse_policy(row.policy)
+    policy = row.policy
     return (
         math.inf
         if policy.timeout_s is None and policy.expected_duration_s is not None

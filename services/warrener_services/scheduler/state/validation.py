@@ -11,7 +11,6 @@ from collections.abc import Hashable, Iterable
 from datetime import datetime
 
 import structlog
-from pydantic import ValidationError
 from pydantic_core import from_json
 
 from warrener.broker.base import MAX_PRIORITY
@@ -23,14 +22,13 @@ from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.limits import parse_limit_uses
-from warrener.workflow.spec.policy import parse_policy
+from warrener.workflow.spec.policy import validate_stored_policy
 from warrener_services.scheduler.state.scheduler_state import ROW_QUARANTINE_TIME, SchedulerState
 
 log = structlog.get_logger(__name__)
 
 
 _INTEGER_TYPES = (int,) * 5
-INVALID_NUMBERS_MESSAGE = "it has an invalid number or timestamp"
 
 
 def filter_valid_tasks(state: SchedulerState, rows: Iterable[TaskRow], now: datetime) -> list[TaskRow]:
@@ -59,7 +57,7 @@ def quarantine_row(
 def find_row_fault(row: TaskRow) -> str | None:
     """Return what is wrong with a task's row, or None if it is valid."""
     try:
-        parse_policy(row.policy)
+        validate_stored_policy(row.policy)
         TaskKind(row.kind)
         if not isinstance(from_json(row.spec), dict):
             return "its task spec is not a JSON object"
@@ -68,11 +66,9 @@ def find_row_fault(row: TaskRow) -> str | None:
         parse_limit_uses(row.limits)
         if row.state in LEASED_STATES and (row.worker is None or row.instance_id is None):
             return "it is running but has no worker"
-    except ValidationError as error:
-        return f"its policy is invalid: {error.errors()[0]['msg']}"
     except (ValueError, TypeError) as error:
         return describe_error(error)
-    return None if has_valid_numbers(row) else INVALID_NUMBERS_MESSAGE
+    return None if has_valid_numbers(row) else "it has an invalid number or timestamp"
 
 
 def has_valid_numbers(row: TaskRow) -> bool:

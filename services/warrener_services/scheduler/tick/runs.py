@@ -23,7 +23,6 @@ from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
-from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.state.runs import ChunkedExpansion
 from warrener_services.scheduler.state.scheduler_state import DIGEST_CACHE_TTL, MAX_CACHED_DIGESTS, SchedulerState
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts
@@ -113,7 +112,7 @@ class TickRuns:
 
     def get_start_deadline(self, row: TaskRow, ready_at: datetime) -> datetime | None:
         """Return a task's start deadline, or None if it has no start timeout or has already had a try."""
-        policy = parse_policy(row.policy)
+        policy = row.policy
         if policy.start_timeout_s is None or row.tries:
             return None
         begins_at = ready_at
@@ -232,7 +231,7 @@ class TickRuns:
             run = counted[row.run] = self[row.run]
             run.unfinished -= 1
             run.failed += row.has_failed and not row.excused
-            if has_flag(row.policy, "sets_result") and row.state is not TaskState.SKIPPED:
+            if row.policy.sets_result and row.state is not TaskState.SKIPPED:
                 run.outcome = RunState.SUCCEEDED if row.state is TaskState.SUCCEEDED else RunState.FAILED
             run.cancelled += row.state in COUNTS_AS_CANCELLED
         for run in [*counted.values()]:

@@ -13,7 +13,7 @@ from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.spec.policy import parse_policy
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.worker_matching import list_enclosing_workflows
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
@@ -26,13 +26,12 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
         key.run or state.queue_partition_keys or pauses or state.worker_crashes or state.limits.retained
     ):
         return key
-    has_resources = row.kind == TaskKind.JOB and '"resources"' in (spec or row.spec)
     is_site_bound = key.task_queue in SITE_BOUND_QUEUES or key.allows_cross_site
     paused_workflows = (
         (name for name in list_enclosing_workflows(row) if ("workflow", name) in pauses) if pauses else ()
     )
     return key._replace(
-        need=get_required_resources(row.slots, json.loads(spec or row.spec)) if has_resources else key.need,
+        need=get_required_resources(row.slots, json.loads(spec or row.spec)) if row.kind == TaskKind.JOB else key.need,
         run_site=state.sites.get(row.run, "") if is_site_bound else "",
         run=key.run and row.run,
         owner=row.owner if "owner" in state.queue_partition_keys or ("owner", row.owner) in pauses else "",
@@ -63,13 +62,12 @@ def is_ready_queue_short(state: SchedulerState, row: TaskRow) -> bool:
 @lru_cache(maxsize=4096)
 def _build_key_from_policy(
     previous: SchedulingKey,
-    text: str,
+    policy: TaskPolicy,
     priority: int,
     slots: int,
     has_deadline: bool,  # noqa: FBT001 - the arguments form the cache key
 ) -> SchedulingKey:
     """Return the part of a scheduling key that many tasks share. `run="*"` is a placeholder for the task's run."""
-    policy = parse_policy(text)
     placement = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
     requirements_digest = "" if placement == "{}" else hashlib.blake2b(placement.encode(), digest_size=8).hexdigest()
     return previous.planned._replace(

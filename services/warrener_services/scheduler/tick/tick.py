@@ -26,6 +26,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
+    TaskFlag,
     TaskState,
     Transition,
     apply_transition,
@@ -41,12 +42,12 @@ from warrener.events.topics import format_task_key
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import parse_item_chunk
 from warrener.workflow.planning.plan import RunPlan
 from warrener.workflow.planning.task_results import load_task_results
 from warrener.workflow.planning.unresolved_spec import TaskResults
 from warrener.workflow.run_throttle import RunThrottle, is_active
-from warrener.workflow.spec.policy import has_flag, may_use_events, parse_policy
 from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.maps import ActiveMap
@@ -181,7 +182,7 @@ class Tick:
             IllegalTransitionError: If the task's state does not allow the transition. Nothing is changed in that case.
         """
         new_state = apply_transition(row.state, transition)
-        throttle = self.get_throttle(row.run) if has_flag(row.policy, "groups") else None
+        throttle = self.get_throttle(row.run) if row.policy.groups else None
         was_active = throttle is not None and is_active(row)
         self.mark_dirty(row)
         self.state.untrack(row)
@@ -201,12 +202,11 @@ class Tick:
             self._update_outer_throttles(row.run, throttle)
         if new_state in FINAL_TASK_STATES:
             row.due_at, row.finished_at = None, self.now
-            if row.has_failed and has_flag(row.policy, "allow_failure"):
+            if row.has_failed and row.policy.allow_failure:
                 row.excused = True
             self.finished.append(row)
             self.finished_by_ref[row.ref] = row
-            # This also covers a corrupt row, because other tasks may be waiting for it as their cache leader.
-            if may_use_events(row.policy):
+            if row.policy.uses_events:
                 self.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
             self.state.worker_crashes.pop(row.ref, None)
             self.state.silences.pop(row.ref, None)
@@ -254,8 +254,7 @@ class Tick:
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
         arrivals = self.state.queue_loads[row.task_queue].arrivals
-        # Avoid parsing here. A corrupt policy is detected when the task reaches the front of its queue.
-        if '"queue_order":"lifo"' in row.policy:
+        if row.policy.queue_order == "lifo":
             return arrivals.assign_lifo(self.now, self.state.scheduling.policy.starvation_timeout)
         return arrivals.assign(row.run, self.now)
 
@@ -271,7 +270,7 @@ class Tick:
 
     def get_throttle_capacity(self, row: TaskRow) -> float:
         """Return how many more tasks like this one may become active under the `max_parallel` of its run and groups."""
-        if not has_flag(row.policy, "groups"):
+        if not row.policy.groups:
             return math.inf
         return min(self.get_throttle(row.run).get_capacity(row), self.get_run_capacity(row.run))
 
@@ -375,11 +374,15 @@ class Tick:
         if (change := self._changed.get(row.ref)) is not None:
             change.spec_changed = True
 
-    # the value of the flag
-    def set_flag(self, row: TaskRow, flag: str, value: bool = True) -> None:  # noqa: FBT001, FBT002
-        """Set or clear a flag in the task's policy."""
-        row.policy = parse_policy(row.policy).model_copy(update={flag: value}).model_dump_json(exclude_defaults=True)
+    def replace_policy(self, row: TaskRow, policy: TaskPolicy) -> None:
+        """Replace a task's policy."""
+        row.policy = policy
         self.replace_spec(row, row.spec, templated=row.templated)
+
+    def set_flag(self, row: TaskRow, flag: TaskFlag, *, value: bool = True) -> None:
+        """Set or clear a flag of a task."""
+        self.mark_dirty(row)
+        row.flags = row.flags | flag if value else row.flags & ~flag
 
     def merge_changes(self, changes: ChangeSet) -> None:
         """Add a chunk of changes, which background planning computed for a finished run, to this tick."""
@@ -436,7 +439,7 @@ class Tick:
         self.changes.needs.extend(needs)
         for row in tasks:
             self._new_tasks[row.ref] = row
-            if not row.unmet_needs and (row.templated or parse_policy(row.policy).has_start_gate):
+            if not row.unmet_needs and (row.templated or row.policy.has_start_gate):
                 row.due_at = self.now
                 self.state.schedule_poll(self.now)
             elif not row.unmet_needs:

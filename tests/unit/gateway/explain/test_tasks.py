@@ -10,12 +10,13 @@ import pytest
 from warrener.api.admin import WorkerView
 from warrener.core.ids import RunId, WorkerName
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskRow
 from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
 from warrener_services.gateway.queries.runs import build_run_view
 
@@ -35,7 +36,7 @@ def task(name: str = "plot", **fields: Any) -> TaskRow:
     whole = {
         "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "workflow": "plots",
         "scheduling_key": SchedulingKey(TaskQueue("job")),
-        "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NOW,
+        "spec": "{}", "templated": False, "policy": parse_policy("{}"), "priority": 4, "slots": 1, "deadline_at": NOW,
         "fanout": 0, "state": TaskState.WAITING, "unmet_needs": 0, "level": 5,
     }  # fmt: skip
     return TaskRow(**(whole | fields))
@@ -85,7 +86,7 @@ def test_long_dependency_list_is_truncated() -> None:
         ({"kind": "workflow", "message": "run d1zpagaeg9nc67d9"}, "its child run d1zpagaeg9nc67d9"),
         ({"kind": "approve", "spec": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
         ({"kind": "approve", "spec": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
-        ({"policy": '{"approve":{}}', "message": "it waits"}, f"`warrener tasks approve {RUN_ID}/plot`"),
+        ({"policy": parse_policy('{"approve":{}}'), "message": "it waits"}, f"`warrener tasks approve {RUN_ID}/plot`"),
     ],
 )
 def test_deferred_task_explains_what_it_waits_for(fields: dict[str, Any], description: str) -> None:
@@ -99,7 +100,7 @@ def test_paused_run_suggests_resume_command() -> None:
 
 
 def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
-    row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy='{"retry":{"count":2}}')
+    row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy=parse_policy('{"retry":{"count":2}}'))
     failed = AttemptRow(RUN_ID, 0, 1, "failed", "job-a", NOW, NOW, NOW, cause="exit", exit_code=1)
     assert get_explanation(row, attempts=[failed]) == (
         "It is waiting until 12:03:05 UTC to start try 2 of 3, because the previous try exited with code 1."
@@ -177,7 +178,7 @@ def test_run_pinned_to_site_waits_for_worker_at_that_site() -> None:
 
 
 def test_task_at_unavailable_site_explains_what_happens_next() -> None:
-    row = task(state=TaskState.READY, policy='{"on_site_lost":"fail"}')
+    row = task(state=TaskState.READY, policy=parse_policy('{"on_site_lost":"fail"}'))
     assert get_explanation(row, of=run(site="north"), workers=[worker()]).endswith(
         "The task will fail if site north stays unavailable for WARRENER_SITE_LOST_AFTER."
     )
@@ -195,7 +196,9 @@ def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
 
 
 def test_explanation_shows_when_start_timeout_expires() -> None:
-    row = task(state=TaskState.READY, ready_at=NOW - timedelta(seconds=10), policy='{"start_timeout_s":60}')
+    row = task(
+        state=TaskState.READY, ready_at=NOW - timedelta(seconds=10), policy=parse_policy('{"start_timeout_s":60}')
+    )
     row.due_at = NOW + timedelta(seconds=50)
     assert "(it expires at 12:00:50 UTC)" in get_explanation(row, workers=[worker()])
 
@@ -219,12 +222,14 @@ def test_in_flight_task_shows_worker_and_start_time() -> None:
     ("on_lost", "then"), [("retry", "will be requeued"), ("fail", "will fail"), ("hold", "cancel")]
 )
 def test_unreachable_task_explains_what_happens_if_worker_does_not_return(on_lost: str, then: str) -> None:
-    row = task(state=TaskState.UNREACHABLE, worker=WorkerName("job-a"), policy=f'{{"on_lost":"{on_lost}"}}')
+    row = task(
+        state=TaskState.UNREACHABLE, worker=WorkerName("job-a"), policy=parse_policy(f'{{"on_lost":"{on_lost}"}}')
+    )
     assert then in get_explanation(row)
 
 
 def test_unmonitored_remote_job_shows_last_heartbeat_time() -> None:
-    row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), policy='{"survives_worker":true}')
+    row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), flags=TaskFlag.SURVIVES_WORKER)
     silent = worker("hpc", state="silent", last_heartbeat_at=NOW - timedelta(hours=2))
     assert "no worker has monitored it since 10:00:00 UTC (2 h ago)" in get_explanation(row, workers=[silent])
     assert "no worker has monitored it. Start its worker hpc on the same or another host" in get_explanation(row)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
-from pydantic import ValidationError
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
 from warrener.core.ids import TaskRef
@@ -13,6 +12,7 @@ from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
+from warrener.scheduling.task_policy import parse_policy
 
 
 def test_nothing_is_dispatched_without_workers(harness: SchedulerHarness) -> None:
@@ -121,12 +121,21 @@ def test_error_in_one_task_does_not_drop_others_from_ready_queue(harness: Schedu
     run = harness.submit({name: job() for name in "abc"})
     row = harness.engine.state.ready[TaskRef(run, 1)]
     row.policy = "broken"
-    with pytest.raises(ValidationError):
+    with pytest.raises(AttributeError):
         harness.add_workers(FakeWorker("job-a", TaskKind.JOB))
     assert not harness.engine.is_untouched
     harness.acquire_shards()  # The tick loop reloads the scheduler state after such an error.
     harness.deliver()
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["a", "b", "c"]
+
+
+def test_ready_task_with_corrupt_policy_is_quarantined_instead_of_dispatched(harness: SchedulerHarness) -> None:
+    run = harness.submit({name: job() for name in "abc"})
+    harness.engine.state.ready[TaskRef(run, 1)].policy = parse_policy("broken")
+    harness.add_workers(FakeWorker("job-a", TaskKind.JOB))
+    assert [dispatch.task_name for dispatch in harness.dispatches] == ["a", "c"]
+    assert TaskRef(run, 1) in harness.engine.state.quarantined_rows
+    harness.acquire_shards()  # Reload the row, which is intact in the database.
 
 
 def test_worker_that_leaves_dispatches_unclaimed_is_chosen_last(harness: SchedulerHarness) -> None:

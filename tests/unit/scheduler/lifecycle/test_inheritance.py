@@ -14,7 +14,6 @@ from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.spec.task import TaskDefaultsSpec
 
 SETTINGS: dict[str, Any] = {
@@ -63,7 +62,7 @@ def rows_of(driver: RunDriver) -> dict[str, TaskRow]:
 
 
 def settings_of(row: TaskRow) -> tuple[Any, ...]:
-    policy = parse_policy(row.policy).model_dump(exclude={"outer_workflows", "deadline_s", "deadline_at"})
+    policy = row.policy.model_dump(exclude={"outer_workflows", "deadline_s", "deadline_at"})
     return policy, row.limits, row.site, row.priority, row.slots, row.deadline_at
 
 
@@ -81,7 +80,7 @@ def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:
     rows = rows_of(driver)
     assert settings_of(rows["moved"]) == settings_of(rows["flat"])
     assert settings_of(rows["moved-own"]) == settings_of(rows["flat-own"])
-    assert [parse_policy(rows[name].policy).retry.count for name in ("part", "down")] == [0, 0]
+    assert [rows[name].policy.retry.count for name in ("part", "down")] == [0, 0]
 
 
 def test_fields_of_calling_task_apply_to_child_tasks() -> None:
@@ -94,7 +93,7 @@ def test_fields_of_calling_task_apply_to_child_tasks() -> None:
     )
     rows = rows_of(driver)
     assert settings_of(rows["moved"]) == settings_of(rows["flat"])
-    assert (rows["own"].limits, parse_policy(rows["own"].policy).requires) == (
+    assert (rows["own"].limits, rows["own"].policy.requires) == (
         "db:a*2,tape",
         ("cpus > 1", "gpu.count > 0"),
     )

@@ -67,7 +67,8 @@ def test_repaired_finally_task_can_be_retried(
     harness: SchedulerHarness, call_worker: FakeWorker, column: str, damaged_before: str
 ) -> None:
     run = submit_run(harness, {"first": call(), "other": call(), "last": call()}, **{"finally": ["last"]})
-    sound = getattr(harness.get_task(run, 2), column)
+    row = harness.get_task(run, 2)
+    sound = row.spec if column == "spec" else row.policy.text
 
     def write(value: str) -> None:
         harness.transact(

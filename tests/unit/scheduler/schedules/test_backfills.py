@@ -11,7 +11,6 @@ from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SCHEDULE_NAME, SchedulesHarness
 from warrener.api.schedules import ActorRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
-from warrener.workflow.spec.policy import parse_policy
 from warrener_services.gateway.routes import schedules as routes
 
 
@@ -31,7 +30,7 @@ def test_backfill_creates_exactly_one_run_per_time_in_range(
     for _ in range(3):
         schedules_harness.finish_calls()
         (run,) = schedules_harness.list_active_runs()
-        assert parse_policy(schedules_harness.get_task(run).policy).task_class == "batch"
+        assert schedules_harness.get_task(run).policy.task_class == "batch"
     schedules_harness.finish_calls()
     assert schedules_harness.format_history("%d") == ["01 started", "02 started", "03 started"]
     assert schedules_harness.get_backfill(first).state == "finished"
@@ -177,7 +176,7 @@ def test_backfill_adds_retries_only_if_class_is_chosen_explicitly(
     events_harness.advance_and_settle()
     (dispatch,) = events_harness.list_in_flight()
     task = events_harness.get_task(dispatch.run)
-    assert (parse_policy(task.policy).retry.count, task.priority) == (with_batch if task_class else by_default, 2)
+    assert (task.policy.retry.count, task.priority) == (with_batch if task_class else by_default, 2)
 
 
 @pytest.mark.parametrize("newest_first", [False, True])

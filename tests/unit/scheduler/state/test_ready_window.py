@@ -14,6 +14,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
 from warrener_services.scheduler.state.priority_bands import ReadyWindow, get_sort_key
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
@@ -31,7 +32,7 @@ def ready(n: int, level: int = 5, age: int = 0) -> TaskRow:
         workflow="w",
         spec="{}",
         templated=False,
-        policy="{}",
+        policy=parse_policy("{}"),
         priority=4,
         slots=1,
         deadline_at=NEVER,

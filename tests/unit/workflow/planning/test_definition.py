@@ -17,13 +17,13 @@ from tests.support.complexity import is_superlinear
 from warrener.client import requests
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.scheduling.retries import RetryPolicy
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.loader import parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
 from warrener.workflow.planning.unresolved_spec import resolve_spec
 from warrener.workflow.spec import task_parser as fields
 from warrener.workflow.spec.kinds import CallSpec, EnvSpec, JobSpec, StageSpec
-from warrener.workflow.spec.policy import TaskPolicy
 from warrener.workflow.spec.workflow import MAX_TASKS
 from warrener.workflow.templates.filters import EvaluationBudget
 

@@ -8,6 +8,7 @@ from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
 from warrener_services.scheduler.state.workers.hosts import FAILURE_WINDOW, HostFailureHistory
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -21,7 +22,7 @@ TASK = TaskRow(
     workflow="w",
     spec="{}",
     templated=False,
-    policy="{}",
+    policy=parse_policy("{}"),
     priority=4,
     slots=1,
     deadline_at=NOW,

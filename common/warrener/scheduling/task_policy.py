@@ -1,0 +1,224 @@
+"""The policy of a task: the rules for running it, as the workflow, the task's class and its target define them.
+
+A policy is immutable and holds no run-time state. It is stored as JSON in the `policy` column, and `parse_policy`
+returns one shared object for all tasks with the same text, so reading a task normally involves no validation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property, lru_cache
+from typing import Any, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
+
+from warrener.core.json_utils import dump_json
+from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.retries import PositiveDuration, RetryPolicy
+
+OnLost = Literal["retry", "hold", "fail"]
+QueueOrder = Literal["path", "fifo", "lifo"]
+StartTimeoutBase = Literal["ready", "run", "logical"]
+OnSiteLost = Literal["wait", "fail"]
+APPROVED_CAUSE = "approved"
+"""The cause that a task briefly has after it is approved, until it enters its ready queue."""
+
+
+class Preference(BaseModel):
+    """A placement preference. A worker that does not satisfy it is treated as `weight` seconds slower.
+
+    A negative weight avoids the workers that satisfy the condition.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
+
+    condition: str = Field(alias="if")
+    weight: int = Field(default=10, ge=-100, le=100, strict=True)
+
+
+class Spread(BaseModel):
+    """Spreads the tasks of a run that have this field across locations, such as hosts.
+
+    At most `max` of them run in one location at a time, or each one already there adds a penalty of `weight` seconds.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    over: Literal["run"] = "run"
+    by: str = "host"
+    max: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
+    weight: int = Field(default=10, ge=0, le=100, strict=True)
+
+
+class Affinity(BaseModel):
+    """Places a task where the upstream tasks in `with` ran.
+
+    Without `with`, the task is placed where the run's first task with this field ran.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
+
+    tasks: tuple[str, ...] = Field((), alias="with")
+    by: str = "host"
+    weight: int = Field(default=20, ge=0, le=100, strict=True)
+    required: bool = Field(default=False, strict=True)
+
+
+class AbortOnSpec(BaseModel):
+    """An exit code that immediately ends the whole run, and the outcome that the run then has."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
+
+    exit: int = Field(ge=0, le=255, strict=True)
+    outcome: Literal["succeeded", "failed"] = Field(default="failed", alias="as")
+
+
+class ApprovalPolicy(BaseModel):
+    """Makes a task wait for manual approval. `default` applies if nobody responds within `timeout`."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    timeout: PositiveDuration | None = None
+    default: Literal["approve", "reject"] = "reject"
+
+
+class TaskPolicy(BaseModel):
+    """The rules for running a task.
+
+    Times are in seconds, and None means no limit. For `lease_s`, None means the installation's default.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    timeout_s: float | None = None
+    """The maximum run time of one attempt."""
+    lease_s: float | None = None
+    """The maximum time that an attempt may go without a heartbeat."""
+    start_timeout_s: float | None = None
+    """The start timeout, counted from `start_timeout_from`. The task expires if it has not started by then."""
+    start_timeout_from: StartTimeoutBase = "ready"
+    deadline_at: str | None = None
+    """The time of day at which the result is due, followed by its time zone unless that is UTC."""
+    deadline_s: float | None = None
+    """When the result is due, counted from the start of the run. It affects only the order of ready tasks."""
+    expected_duration_s: float | None = None
+    """The expected run time. It affects only the order of ready tasks. If None, it is estimated from earlier runs."""
+    retry: RetryPolicy = RetryPolicy()
+    on_lost: OnLost = "retry"
+    on_site_lost: OnSiteLost = "wait"
+    run_site: str = ""
+    """The site that the workflow specifies for its run directory."""
+    allows_cross_site: bool = False
+    """Whether the job may run at another site than its run. It must declare its files, and a site or target."""
+    once: bool = False
+    """Whether a call must be claimed before it starts. Env, stage and job tasks are always claimed."""
+    join: JoinMode = JoinMode.ALL_SUCCEEDED
+    """Which outcomes of its dependencies allow the task to run."""
+    handles_failure: bool = False
+    """Whether the success of this task compensates for the upstream failures that it handles."""
+    allow_failure: bool = False
+    """Whether the run can succeed even if this task fails."""
+    is_finally: bool = False
+    """Whether this is a `finally` task, which starts after all other tasks have finished."""
+    is_cleanup: bool = False
+    """Whether this is a cleanup task. Only a second cancellation stops it."""
+    has_cleanup: bool = False
+    """Whether a cleanup task waits for this task to finish."""
+    repeats: bool = False
+    """Whether the task has `repeat`, and so starts again after each success until it is done."""
+    continue_exit: int | None = None
+    """The exit code with which a job requests another attempt. It does not count as a failure."""
+    generates_tasks: bool = False
+    """Whether the task's output contains additional tasks for its run."""
+    sets_result: bool = False
+    """Whether the task's outcome determines the outcome of the run."""
+    outer_workflows: tuple[str, ...] = ()
+    """The workflows that enclose the task's run. Pausing any of them also pauses this task."""
+    group: str | None = None
+    """The task's group, if that group has no limit. It is used for counting and listing tasks."""
+    groups: tuple[str, ...] = ()
+    """The task's groups that have a concurrency limit. The group "" contains every task of the run."""
+    delay_s: float | None = None
+    """How long the task waits after it could otherwise start."""
+    abort_on: AbortOnSpec | None = None
+    approve: ApprovalPolicy | None = None
+    task_class: str = ""
+    retry_class: str | None = None
+    """For a sub-workflow task, the `retry_class` of its child run."""
+    queue_order: QueueOrder = "path"
+    """How the task's class orders tasks that have the same priority and deadline."""
+    requires: tuple[str, ...] = ()
+    prefer: tuple[Preference, ...] = ()
+    spread: Spread | None = None
+    together: Affinity | None = None
+    uses_events: bool = False
+    """Whether the event processor handles the task, because it has `awaits`, `produces`, `defer` or `cache`."""
+
+    @property
+    def has_start_gate(self) -> bool:
+        """Whether the task waits for a delay or an approval before it starts."""
+        return self.delay_s is not None or self.approve is not None
+
+    @property
+    def is_teardown(self) -> bool:
+        """Whether this is a `finally` or `cleanup` task, or an item of such a task.
+
+        Such a task runs to completion when its run is cancelled or halted. Only a second cancellation by an operator
+        stops it.
+        """
+        return self.is_finally or self.is_cleanup
+
+    @property
+    def sets_affinity(self) -> bool:
+        """Whether the task has `together` without `with`, so that its location decides that of the others."""
+        return self.together is not None and not self.together.tasks
+
+    @cached_property
+    def text(self) -> str:
+        """The value of the `policy` column: the fields that differ from their defaults, as JSON."""
+        return self.model_dump_json(exclude_defaults=True)
+
+    @cached_property
+    def groups_text(self) -> str:
+        """The value of the `groups` column: all groups of the task, with or without a limit, as a JSON list."""
+        return dump_json([*self.groups] if self.group is None else [*self.groups, self.group])
+
+    def model_copy(self, *, update: Mapping[str, Any] | None = None, deep: bool = False) -> Self:
+        """Return a copy with some fields replaced. Pydantic would also copy the cached texts, which are outdated."""
+        copy = super().model_copy(update=update, deep=deep)
+        for name in ("text", "groups_text"):
+            vars(copy).pop(name, None)
+        return copy
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, TaskPolicy) and self.text == other.text
+
+    def __hash__(self) -> int:
+        return hash(self.text)
+
+
+class CorruptPolicy(TaskPolicy):
+    """The policy of a task whose `policy` column cannot be parsed.
+
+    The task can still be read, shown, cancelled and failed, but it is never started. Other tasks may be waiting for it,
+    so it is assumed to have a cleanup task and to be known to the event processor.
+    """
+
+    stored_text: Any
+    error: str
+    has_cleanup: bool = True
+    uses_events: bool = True
+
+    @cached_property
+    def text(self) -> str:
+        """The stored text, which is written back unchanged so that the task stays recognizable as corrupt."""
+        return str(self.stored_text)
+
+
+@lru_cache(maxsize=4096)
+def parse_policy(text: str) -> TaskPolicy:
+    """Parse the `policy` column of a task. If the text is invalid, return a `CorruptPolicy`."""
+    try:
+        return TaskPolicy.model_validate_json(text)
+    except ValidationError as error:
+        return CorruptPolicy(stored_text=text, error=error.errors()[0]["msg"])
