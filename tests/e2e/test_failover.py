@@ -11,7 +11,8 @@ import pytest
 from tests.chaos.campaigns.failover import FailoverGroup
 from tests.support.servers.virtual_hosts import get_skip_reason
 from tests.support.waiting import wait_until
-from warrener.client.async_client import AsyncClient, AsyncRun
+from warrener.client.async_client import AsyncClient
+from warrener.client.endpoints.runs import AsyncRun
 from warrener.core.errors import UnavailableError
 
 pytestmark = [

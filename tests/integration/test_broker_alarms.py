@@ -16,7 +16,8 @@ from tests.support.waiting import retry_until_success, wait_until
 from warrener.broker.base import Message, Subscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
-from warrener.client.async_client import AsyncClient, AsyncRun
+from warrener.client.async_client import AsyncClient
+from warrener.client.endpoints.runs import AsyncRun
 from warrener.core.errors import BrokerBlockedError, GatewayUnavailableError
 
 pytestmark = pytest.mark.rabbitmq

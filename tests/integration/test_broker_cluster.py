@@ -19,7 +19,8 @@ from warrener.broker.base import Message, Subscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.rabbitmq.connection import parse_broker_url
 from warrener.broker.topology import DEAD_LETTER_QUEUE, DISPATCH_EXCHANGE, get_dispatch_queue
-from warrener.client.async_client import AsyncClient, AsyncRun
+from warrener.client.async_client import AsyncClient
+from warrener.client.endpoints.runs import AsyncRun
 from warrener.core.errors import BrokerUnavailableError, GatewayUnavailableError, InvalidSettingsError
 
 pytestmark = pytest.mark.rabbitmq

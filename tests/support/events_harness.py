@@ -12,9 +12,9 @@ import httpx
 
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SchedulesHarness
-from warrener.client.endpoints.data import DataApi
-from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.connection import BlockingConnection
 from warrener.client.requests import HttpRequest
+from warrener.client.sync_client import Client, _Api, _get_result
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.json_utils import dump_json
@@ -47,16 +47,14 @@ def _get_app() -> Any:
     return create_app(_CurrentGateway(), tokens=TokenAuthenticator(""), rejections=RejectionLogger())
 
 
-class InProcessClient(DataApi, ScheduleApi):
+class _InProcessConnection(BlockingConnection):
     def __init__(self, events_harness: EventsHarness) -> None:
         self._harness = events_harness
 
-    def _send(self, request: HttpRequest) -> Any:
+    async def send(self, request: HttpRequest) -> Any:
         async def send() -> httpx.Response:
             async with httpx.AsyncClient(transport=httpx.ASGITransport(_get_app()), base_url="http://mill") as client:
-                return await client.request(
-                    request.method, request.full_path, params=request.query, **request.body_kwargs
-                )
+                return await client.request(request.method, request.full_path, **request.kwargs)
 
         _CurrentGateway.gateway = self._harness.gateway
         _CurrentGateway.gateway.broker = AsyncMock()
@@ -65,6 +63,17 @@ class InProcessClient(DataApi, ScheduleApi):
         if answer.is_error:
             raise InvalidRequestError(f"{answer.status_code} {answer.json()['problems']}")
         return answer.json()
+
+
+class InProcessClient(Client):
+    """The blocking client, connected directly to the gateway app. Every error is an `InvalidRequestError`."""
+
+    def __init__(self, events_harness: EventsHarness) -> None:
+        self._connection = _InProcessConnection(events_harness)
+        self._wrapped = _Api(self._connection)
+
+    def _send(self, request: HttpRequest) -> Any:
+        return _get_result(self._connection.send(request))
 
 
 class EventsHarness(SchedulesHarness):

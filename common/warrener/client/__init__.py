@@ -2,9 +2,10 @@
 
     sync_client.py     `Client`, the blocking client
     async_client.py    `AsyncClient`, the client for asyncio
-    endpoints/         further methods of both clients, grouped by topic
+    endpoints/         the methods of both clients, grouped by topic
+    connection.py      sends and retries requests, for asyncio or by blocking
     address.py         finds the gateway's address
-    requests.py        builds HTTP requests, without I/O
+    requests.py        validates and serializes the arguments of requests
     responses.py       parses responses, and decides when to retry
     batching.py        combines concurrent submissions into one request
     function_calls.py  calls functions on users' own workers, with one run per call

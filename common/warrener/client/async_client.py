@@ -10,61 +10,39 @@ async with AsyncClient() as client:
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from datetime import datetime, timedelta
-from pathlib import Path
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self
+from collections.abc import AsyncIterator, Iterable, Mapping
+from typing import Any, Self
 
-from warrener.api.admin import GatewayHealthView
-from warrener.api.runs import (
-    BulkCancelResult,
-    RunCommandResponse,
-    RunDetailView,
-    RunPage,
-    RunRequest,
-    RunView,
-    SubmitResponse,
-    SubmittedRun,
-)
-from warrener.api.tasks import (
-    DependencyPage,
-    DependencyView,
-    FullLogPageView,
-    LogPage,
-    RunExplanationView,
-    TaskDetailView,
-    TaskExplanationView,
-)
-from warrener.client import address, requests, responses
+from warrener.api.runs import RunRequest, SubmittedRun
+from warrener.client.address import resolve_gateway_address
 from warrener.client.batching import SubmissionBatcher
-from warrener.client.endpoints.admin import AsyncAdminApi
-from warrener.client.endpoints.tasks import AsyncTaskListApi
-from warrener.client.function_calls import AsyncFunctionCallApi, FunctionCallManager
-from warrener.client.requests import HasRunId, HttpRequest
-from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, UnavailableError
-from warrener.core.ids import LAST_RUN_NAME
+from warrener.client.connection import AsyncConnection, BusyCallback
+from warrener.client.endpoints.admin import AdminApi
+from warrener.client.endpoints.code_packages import CodePackageApi
+from warrener.client.endpoints.data import DataApi
+from warrener.client.endpoints.runs import AsyncRun, RunApi
+from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.function_calls import FunctionCallManager, RemoteFunction
+from warrener.client.requests import DEFAULT_IN_FLIGHT
+from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.core.json_utils import Json
-from warrener.messages.control import RunCompletion
-
-if TYPE_CHECKING:
-    from warrener.workflow.builder import Workflow
 
 
-class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
+class AsyncClient(RunApi[AsyncRun], AdminApi, DataApi, ScheduleApi, CodePackageApi):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
     Concurrent `submit` calls for the same workflow are combined into shared requests.
     """
+
+    _connection: AsyncConnection
 
     def __init__(
         self,
         gateway: str | None = None,
         *,
         token: str | None = None,
-        overload_timeout_s: float = responses.OVERLOAD_TIMEOUT_S,
-        on_busy: Callable[[OverloadedError, float], None] | None = None,
+        overload_timeout_s: float = OVERLOAD_TIMEOUT_S,
+        on_busy: BusyCallback | None = None,
     ) -> None:
         """Create a client. It connects to the gateway on first use.
 
@@ -76,564 +54,69 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
                 the method raises `OverloadedError`.
             on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
-        import httpx
-
-        self._address = address.resolve_gateway_address(gateway, token)
-        self._overload_timeout_s, self._on_busy = overload_timeout_s, on_busy
-        self._owner = address.get_default_owner()
-        self._batcher = SubmissionBatcher(self._send)
+        super().__init__(AsyncConnection(resolve_gateway_address(gateway, token), overload_timeout_s, on_busy))
+        self._batcher = SubmissionBatcher(self._connection.send)
         self.calls = FunctionCallManager(
-            self._send, self._batcher, owner=self._owner, overload_timeout_s=overload_timeout_s
-        )
-        self._http = httpx.AsyncClient(
-            base_url=self._address.base_url,
-            headers=self._address.headers,
-            transport=httpx.AsyncHTTPTransport(verify=self._address.uses_tls, uds=self._address.socket),
-            trust_env=False,
+            self._connection.send, self._batcher, owner=self._owner, overload_timeout_s=overload_timeout_s
         )
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     async def close(self) -> None:
         """Close the client's connections. The runs of unfinished function calls continue."""
         await self.calls.close()
-        await self._http.aclose()
+        await self._connection.close()
 
-    # Runs
-
-    async def submit(
-        self,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
-        params: Mapping[str, Json] | None = None,
-        *,
-        key: str | None = None,
-        owner: str | None = None,
-        priority: int | None = None,
-        logical_time: datetime | None = None,
-        tags: Sequence[str] = (),
-        note: str = "",
-        rescue: Mapping[str, Json] | None = None,
-        **extra: Any,
-    ) -> AsyncRun:
-        """Submit one run of a workflow, and return when the run is committed.
-
-        If the gateway is overloaded, this method waits and retries.
+    def call(
+        self, function: str, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
+    ) -> asyncio.Task[Json]:
+        """Call a function on a user's own worker, for example `client.call("images.thumbnail", path="a.png")`.
 
         Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
-            params: The values of the workflow's parameters.
-            key: An idempotency key. Submitting again with the same owner and key returns the same run.
-            owner: The owner of the run. The default is the current user's name.
-            priority: A priority from 0 to 9, where 9 starts first. It overrides the priority of every task.
-            logical_time: The point in time that the run is about, such as the day whose data it processes.
-            tags: Tags by which `list_runs` can find the run.
-            note: A free-text note for users.
-            rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
-            **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `not_before` and `expires`.
+            function: The name of the function, as `app.function`.
+            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
+            task: Additional task fields, such as `retry` and `timeout`.
+            **args: The function's arguments, which must be JSON values.
 
         Returns:
-            A handle for the run.
-
-        Raises:
-            InvalidWorkflowError: If the workflow or an argument is invalid.
-            GatewayUnavailableError: If the gateway is unreachable.
-            OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
+            A future for the function's return value. If the function fails, the future raises `TaskFailedError` with
+            the cause and the message. Cancelling the future cancels the call.
         """
-        run_request = requests.build_run_request(
-            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **extra
-        )
-        definition = requests.serialize_definition(workflow)
-        return AsyncRun(self, await self._batcher.submit(definition, owner or self._owner, run_request))
+        return asyncio.create_task(self.calls.call(RemoteFunction.create(function, once=once, task=task), args))
 
-    async def submit_many(
+    def map(
         self,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
-        runs: Sequence[RunRequest | Mapping[str, Any]],
+        function: str,
+        /,
         *,
-        owner: str | None = None,
-    ) -> list[AsyncRun]:
-        """Submit several runs of one workflow in one transaction, so that either all or none are accepted.
+        in_flight: int = DEFAULT_IN_FLIGHT,
+        once: bool = False,
+        task: Mapping[str, Any] | None = None,
+        **args: Iterable[Json],
+    ) -> AsyncIterator[Json]:
+        """Call a function once for each set of argument values, and yield the results in order.
+
+        An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`.
 
         Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
-            runs: One `RunRequest` per run, or a mapping of its fields such as `{"params": {"day": 1}, "key": "day-1"}`.
-            owner: The owner of the runs. The default is the current user's name.
-
-        Returns:
-            A handle for each run, in the order of `runs`.
-
-        Raises:
-            InvalidWorkflowError: If the workflow or one of the runs is invalid.
-        """
-        response = await self._send(requests.build_submission(workflow, owner=owner, runs=runs))
-        return [AsyncRun(self, run) for run in responses.parse_view(SubmitResponse, response).runs]
-
-    async def get_run(self, run: str) -> AsyncRun:
-        """Return a handle for an existing run, given its ID, a unique prefix of its ID, or `last`.
+            function: The name of the function, as `app.function`.
+            in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
+            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
+            task: Additional task fields, such as `retry` and `timeout`.
+            **args: One iterable of values per argument. The calls stop when the shortest iterable ends.
 
         Raises:
-            NotFoundError: If no run matches.
-            ConflictError: If several runs match the prefix.
+            TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
         """
-        found = await self.get_status(run)
-        return AsyncRun(self, SubmittedRun(id=found.id, key=found.key, new=False))
+        remote_function = RemoteFunction.create(function, once=once, task=task)
+        return self.calls.map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)
 
-    async def list_runs(
-        self,
-        *,
-        state: Sequence[str] = (),
-        owner: str | None = None,
-        workflow: str | None = None,
-        tags: Sequence[str] = (),
-        params: Mapping[str, Json] | None = None,
-        outputs: Mapping[str, Json] | None = None,
-        before: str | None = None,
-        limit: int = 50,
-    ) -> RunPage:
-        """Return a page of runs, newest first.
+    def _create_handle(self, run: SubmittedRun) -> AsyncRun:
+        return AsyncRun(self, self._connection, run)
 
-        A search by tags, parameters or outputs scans only a few thousand runs per page. A page can therefore be empty
-        although more matches follow, so continue until its `next` is `None`.
-
-        Args:
-            state: The run states to list. The default is all states.
-            owner: List only the runs of this owner.
-            workflow: List only the runs of the workflow with this name.
-            tags: List only runs that have all of these tags.
-            params: List only runs that were given all of these parameter values.
-            outputs: List only runs whose tasks' outputs contain all of these values.
-            before: The `next` value of the previous page.
-            limit: The maximum number of runs.
-        """
-        request = requests.build_list_runs(
-            state=state, owner=owner, workflow=workflow, tags=tags, params=params, outputs=outputs,
-            before=before, limit=limit,
-        )  # fmt: skip
-        return responses.parse_view(RunPage, await self._send(request))
-
-    async def get_status(
-        self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None
-    ) -> RunDetailView:
-        """Return the current state of a run and its tasks.
-
-        Args:
-            run: The ID of the run.
-            wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
-            etag: The `seen` value of an earlier response.
-            max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
-        """
-        return responses.parse_view(
-            RunDetailView, await self._send(requests.build_get_run(run, wait_s=wait_s, etag=etag, max_tasks=max_tasks))
-        )
-
-    async def get_outputs(self, run: str) -> dict[str, Json]:
-        """Return the outputs of a run's succeeded tasks, by task name."""
-        outputs: dict[str, Json] = await self._send(HttpRequest("GET", requests.build_path("runs", run, "outputs")))
-        return outputs
-
-    async def get_rescue_file(self, run: str) -> dict[str, Json]:
-        """Return a run's rescue file, which lists its completed work. Pass it to `submit` as `rescue`.
-
-        Raises:
-            NotFoundError: If there is no such run.
-            ConflictError: If a rescue file cannot be created for the run.
-        """
-        found: dict[str, Json] = await self._send(HttpRequest("GET", requests.build_path("runs", run, "rescue")))
-        return found
-
-    async def cancel(self, run: str, *, reason: str = "") -> RunView:
-        """Request the cancellation of a run. The `reason` is shown on its cancelled tasks.
-
-        Raises:
-            ConflictError: If the run has already finished.
-        """
-        return responses.parse_view(RunView, await self._send(requests.build_cancel(run, reason)))
-
-    async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCancelResult]:
-        """Cancel up to 10,000 runs in one request.
-
-        Args:
-            runs: The IDs of the runs, or the handles that `submit` returned.
-            reason: The reason to show on the cancelled tasks.
-
-        Returns:
-            One result per run. Its `problem` field is set if the run could not be cancelled.
-        """
-        return [
-            responses.parse_view(BulkCancelResult, item)
-            for item in await self._send(requests.build_bulk_command("cancel", runs, reason))
-        ]
-
-    async def rerun(
-        self,
-        run: str,
-        tasks: Sequence[str] = (),
-        *,
-        skip_downstream: bool = False,
-        cancel: bool = False,
-        fresh_items: bool = False,
-        workflow: Workflow | Mapping[str, Json] | Path | str | None = None,
-        reason: str = "",
-    ) -> RunCommandResponse:
-        """Run some tasks of a run again, together with their downstream tasks.
-
-        Args:
-            run: The ID of the run.
-            tasks: The names of the tasks. The default is all failed tasks.
-            skip_downstream: Whether to rerun only these tasks, and not the tasks that depend on them.
-            cancel: Whether to cancel the current attempts of these tasks first.
-            fresh_items: Whether maps among these tasks determine their items again.
-            workflow: A corrected definition. The tasks that it changes are also run again.
-            reason: The reason to record in the run's audit log.
-        """
-        extra: dict[str, Json] = {
-            "tasks": list(tasks),
-            "skip_downstream": skip_downstream,
-            "cancel": cancel,
-            "fresh_items": fresh_items,
-        }
-        if workflow is not None:
-            extra["workflow"] = requests.load_definition(workflow)
-        return responses.parse_view(
-            RunCommandResponse, await self._send(requests.build_run_command("rerun", run, reason, **extra))
-        )
-
-    async def change(
-        self,
-        run: str,
-        *,
-        params: Mapping[str, Json] | None = None,
-        priority: int | None = None,
-        task: str | None = None,
-        fields: Mapping[str, Json] | None = None,
-        reason: str = "",
-    ) -> RunCommandResponse:
-        """Change a run's parameters or priority, or a task's fields. Only tasks that have not started are affected.
-
-        Args:
-            run: The ID of the run.
-            params: New values for some of the parameters.
-            priority: A new priority from 0 to 9.
-            task: The name of the task whose fields are changed.
-            fields: The task's new fields. A value of `None` removes a field.
-            reason: The reason to record in the run's audit log.
-
-        Raises:
-            InvalidWorkflowError: If the changes are invalid for this workflow.
-            ConflictError: If the run has finished.
-        """
-        extra = {
-            "params": requests.as_dict("params", params),
-            "priority": priority,
-            "task": task,
-            "fields": requests.as_dict("fields", fields),
-        }
-        return responses.parse_view(
-            RunCommandResponse, await self._send(requests.build_run_command("change", run, reason, **extra))
-        )
-
-    async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> RunCommandResponse:
-        """Add the tasks of a definition to a run. The new tasks may depend on the run's existing tasks.
-
-        Raises:
-            InvalidWorkflowError: If the new tasks are invalid.
-            ConflictError: If the run's state does not allow adding tasks.
-        """
-        return responses.parse_view(
-            RunCommandResponse,
-            await self._send(requests.build_run_command("add", run, reason, workflow=dict(workflow))),
-        )
-
-    async def skip(
-        self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
-    ) -> RunCommandResponse:
-        """Skip a task that is waiting or has failed.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            succeeded: Whether the run continues as if the task had succeeded.
-            output: The task's output, if `succeeded` is true.
-            reason: The reason to record in the run's audit log.
-        """
-        extra = {"task": task, "succeeded": succeeded, "output": output}
-        return responses.parse_view(
-            RunCommandResponse, await self._send(requests.build_run_command("skip", run, reason, **extra))
-        )
-
-    async def approve(
-        self, run: str, task: str, answer: Mapping[str, Json] | None = None, *, rejected: bool = False, reason: str = ""
-    ) -> RunCommandResponse:
-        """Approve or reject a task that is waiting for a person's decision.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            answer: The values of the fields that the task requests.
-            rejected: Whether to reject the task, which makes it fail.
-            reason: The reason to record in the run's audit log.
-
-        Raises:
-            InvalidWorkflowError: If `answer` does not match the requested fields.
-        """
-        extra = {"task": task, "rejected": rejected, "answer": dict(answer or {})}
-        return responses.parse_view(
-            RunCommandResponse, await self._send(requests.build_run_command("approve", run, reason, **extra))
-        )
-
-    async def pause(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Pause a run. No new tasks start, and running tasks continue."""
-        return responses.parse_view(
-            RunCommandResponse, await self._send(requests.build_run_command("pause", run, reason))
-        )
-
-    async def resume(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Resume a paused run."""
-        return responses.parse_view(
-            RunCommandResponse, await self._send(requests.build_run_command("resume", run, reason))
-        )
-
-    async def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
-        """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
-
-        Runs that are no longer in the database are omitted.
-        """
-        return [
-            responses.parse_view(RunCompletion, item)
-            for item in await self._send(requests.build_list_completions(runs))
-        ]
-
-    async def list_dependencies(self, run: str) -> list[DependencyView]:
-        """Return the dependencies between the tasks of a run."""
-        return responses.parse_view(
-            DependencyPage, await self._send(HttpRequest("GET", requests.build_path("runs", run, "dependencies")))
-        ).needs
-
-    async def explain_run(self, run: str) -> RunExplanationView:
-        """Return an explanation of what a run and its unfinished tasks are waiting for."""
-        return responses.parse_view(
-            RunExplanationView, await self._send(HttpRequest("GET", requests.build_path("runs", run, "explanation")))
-        )
-
-    # Tasks
-
-    async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
-        """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""
-        return responses.parse_view(TaskDetailView, await self._send(requests.build_get_task(run, task, attempt)))
-
-    async def explain_task(self, run: str, task: str) -> TaskExplanationView:
-        """Return an explanation of what a task is waiting for."""
-        return responses.parse_view(
-            TaskExplanationView,
-            await self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "explanation"))),
-        )
-
-    async def get_log_page(
-        self,
-        run: str,
-        task: str,
-        *,
-        stream: Literal["stdout", "stderr"] = "stdout",
-        attempt: int | None = None,
-        start: int = 0,
-    ) -> LogPage:
-        """Return a page of a task's log.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            stream: The output stream to read.
-            attempt: The number of the attempt. The default is the latest attempt.
-            start: The offset in characters at which to start.
-
-        Returns:
-            The page. While its `open` field is true, more output may follow at the offset `next`.
-        """
-        request = requests.build_get_log_page(run, task, stream=stream, attempt=attempt, start=start)
-        return responses.parse_view(LogPage, await self._send(request))
-
-    async def get_logs(
-        self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
-    ) -> str:
-        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
-        if run == LAST_RUN_NAME:  # Read all pages from the same run, even if another is submitted meanwhile.
-            run = (await self.get_status(run, max_tasks=0)).id
-        chunks: list[str] = []
-        start = 0
-        while True:
-            page = await self.get_log_page(run, task, stream=stream, attempt=attempt, start=start)
-            if not page.chunks:
-                return "".join(chunks)
-            chunks += [chunk.text for chunk in page.chunks]
-            start = page.next
-
-    async def get_full_log_page(
-        self, run: str, task: str, *, attempt: int | None = None, start: int = 0
-    ) -> FullLogPageView:
-        """Return a page of a job's full log, which is read from the job's site.
-
-        Pass the page's `next` as `start` to get the next page, until `next` is `None`.
-
-        Raises:
-            NotFoundError: If the site has no more of the log than the database has.
-            ConflictError: If no worker at the site responds.
-        """
-        request = requests.build_get_full_log_page(run, task, attempt=attempt, start=start)
-        return responses.parse_view(FullLogPageView, await self._send(request))
-
-    async def get_health(self) -> GatewayHealthView:
-        """Return whether the gateway can reach the database and the broker.
-
-        Raises:
-            GatewayUnavailableError: If the gateway itself is unreachable.
-        """
-        import httpx
-
-        try:
-            return responses.parse_view(
-                GatewayHealthView, (await self._http.get("/health", timeout=requests.TIMEOUT_S)).json()
-            )
-        except (httpx.TransportError, ValueError) as error:
-            raise responses.build_unavailable_error(self._address, error) from None
-
-    # Sending requests
-
-    async def _send(self, request: HttpRequest) -> Json:
-        retrier = responses.RequestRetrier(request, self._overload_timeout_s)
-        while True:
-            try:
-                return await self._send_once(request)
-            except (GatewayUnavailableError, OverloadedError) as error:
-                delay_s = retrier.next_delay_s(error)
-                if delay_s is None:
-                    raise
-                if isinstance(error, OverloadedError) and self._on_busy is not None:
-                    self._on_busy(error, delay_s)
-            await asyncio.sleep(delay_s)
-
-    async def _send_once(self, request: HttpRequest) -> Json:
-        import httpx
-
-        if self._http.is_closed:
-            raise ClientClosedError
-        try:
-            response = await self._http.request(
-                request.method,
-                request.full_path,
-                params=request.query,
-                **request.body_kwargs,
-                timeout=httpx.Timeout(request.timeout_s, pool=None),
-            )
-        except httpx.TransportError as error:
-            raise responses.build_unavailable_error(self._address, error) from None
-        return responses.parse_response(response, self._address)
-
-
-class AsyncRun:
-    """A handle for a run that the gateway has accepted.
-
-    Attributes:
-        id: The ID of the run.
-        key: The run's idempotency key.
-        new: Whether this submission created the run. It is false if a run with the same key already existed.
-        note: A description of how the existing run differs from this submission, or a warning.
-    """
-
-    def __init__(self, client: AsyncClient, run: SubmittedRun) -> None:
-        self._client = client
-        self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
-
-    def __repr__(self) -> str:
-        return f"AsyncRun({self.id!r}, key={self.key!r})"
-
-    async def status(self) -> RunDetailView:
-        """Return the current state of the run and its tasks."""
-        return await self._client.get_status(self.id)
-
-    async def watch(self) -> AsyncIterator[RunDetailView]:
-        """Yield the run's current state, and then its state after each change, until it has finished."""
-        detail = await self.status()
-        yield detail
-        while not detail.is_finished:
-            newer = await self._client.get_status(self.id, wait_s=requests.LONG_POLL_S, etag=detail.etag)
-            if newer.etag != detail.etag:
-                yield newer
-            detail = newer
-
-    # the same signature as Run.wait
-    async def wait(self, timeout: timedelta | float | None = None) -> RunDetailView:  # noqa: ASYNC109
-        """Wait until the run has finished, and return its final state.
-
-        This method keeps waiting if the gateway is temporarily unavailable.
-
-        Args:
-            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
-
-        Raises:
-            TimeoutError: If the run has not finished in time. The run is not cancelled.
-        """
-        deadline_s = responses.compute_deadline(timeout)
-        etag = ""
-        while True:
-            remaining_s = deadline_s - time.monotonic()
-            wait_s = round(max(0.0, min(requests.LONG_POLL_S, remaining_s)), 3)
-            try:
-                detail = await self._client.get_status(self.id, wait_s=wait_s if etag else 0, etag=etag)
-            except UnavailableError:
-                if remaining_s <= 0:
-                    raise
-                await asyncio.sleep(min(1.0, remaining_s))
-                continue
-            if detail.is_finished:
-                return detail
-            if remaining_s <= 0:
-                raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
-            etag = detail.etag
-
-    async def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:  # noqa: ASYNC109
-        """Wait until the run has finished, and return the outputs of its tasks by name.
-
-        Args:
-            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
-
-        Raises:
-            TaskFailedError: If the run failed or was cancelled.
-            TimeoutError: If the run has not finished in time. The run is not cancelled.
-        """
-        detail = await self.wait(timeout)
-        failure = responses.build_run_error(detail)
-        if failure is not None:
-            raise failure
-        return await self.outputs()
-
-    async def outputs(self) -> dict[str, Json]:
-        """Return the outputs of the run's succeeded tasks, by task name."""
-        return await self._client.get_outputs(self.id)
-
-    async def logs(
-        self, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
-    ) -> str:
-        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
-        return await self._client.get_logs(self.id, task, stream=stream, attempt=attempt)
-
-    async def cancel(self) -> RunView:
-        """Request the cancellation of the run.
-
-        Raises:
-            ConflictError: If the run has already finished.
-        """
-        return await self._client.cancel(self.id)
-
-    async def rerun(self) -> RunCommandResponse:
-        """Run the failed and cancelled tasks of the run again."""
-        return await self._client.rerun(self.id)
-
-    async def explain(self) -> RunExplanationView:
-        """Return an explanation of what the run and its unfinished tasks are waiting for."""
-        return await self._client.explain_run(self.id)
+    async def _submit_run(self, definition: str, owner: str, run: RunRequest) -> SubmittedRun:
+        return await self._batcher.submit(definition, owner, run)

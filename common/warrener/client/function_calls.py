@@ -218,10 +218,9 @@ class FunctionCallManager:
     async def _poll_results(self, runs: Sequence[str], wait_s: float) -> None:
         """Poll once for the results of these runs, and resolve the futures of those that have finished."""
         try:
-            results = [
-                responses.parse_view(RunResult, result)
-                for result in await self._send(requests.build_poll_results(runs, wait_s))
-            ]
+            body = {"runs": list(runs), "wait": wait_s}
+            request = HttpRequest("POST", "/runs/results", body=body, timeout_s=requests.TIMEOUT_S + wait_s)
+            results = responses.parse_view(list[RunResult], await self._send(request))
         except UnavailableError:
             await asyncio.sleep(_RETRY_DELAY_S)
             results = []
@@ -251,7 +250,8 @@ class FunctionCallManager:
         while self._runs_to_cancel:
             batch = self._runs_to_cancel[:MAX_BULK_RUNS]
             try:
-                await self._send(requests.build_bulk_command("cancel", batch, "its future was cancelled"))
+                body = {"runs": batch, "reason": "its future was cancelled"}
+                await self._send(HttpRequest("POST", "/runs/cancel", body=body))
             except UnavailableError:
                 await asyncio.sleep(_RETRY_DELAY_S)
             else:
@@ -260,54 +260,3 @@ class FunctionCallManager:
 
 def _build_closed_error(run: str) -> GatewayUnavailableError:
     return GatewayUnavailableError(f"the client was closed, but run {run} continues; see `warrener status {run}`")
-
-
-class AsyncFunctionCallApi:
-    """The methods of `AsyncClient` that call functions on users' own workers."""
-
-    calls: FunctionCallManager
-
-    def call(
-        self, function: str, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
-    ) -> asyncio.Task[Json]:
-        """Call a function on a user's own worker, for example `client.call("images.thumbnail", path="a.png")`.
-
-        Args:
-            function: The name of the function, as `app.function`.
-            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retry` and `timeout`.
-            **args: The function's arguments, which must be JSON values.
-
-        Returns:
-            A future for the function's return value. If the function fails, the future raises `TaskFailedError` with
-            the cause and the message. Cancelling the future cancels the call, but a timeout of a blocking `result()`
-            does not.
-        """
-        return asyncio.create_task(self.calls.call(RemoteFunction.create(function, once=once, task=task), args))
-
-    def map(
-        self,
-        function: str,
-        /,
-        *,
-        in_flight: int = requests.DEFAULT_IN_FLIGHT,
-        once: bool = False,
-        task: Mapping[str, Any] | None = None,
-        **args: Iterable[Json],
-    ) -> AsyncIterator[Json]:
-        """Call a function once for each set of argument values, and yield the results in order.
-
-        An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`.
-
-        Args:
-            function: The name of the function, as `app.function`.
-            in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
-            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retry` and `timeout`.
-            **args: One iterable of values per argument. The calls stop when the shortest iterable ends.
-
-        Raises:
-            TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
-        """
-        remote_function = RemoteFunction.create(function, once=once, task=task)
-        return self.calls.map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 import time
-from datetime import timedelta
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from pydantic import BaseModel, ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from warrener.api.runs import RunDetailView
 from warrener.client.address import GatewayAddress
@@ -33,7 +33,7 @@ from warrener.core.validation import format_error_detail
 if TYPE_CHECKING:
     import httpx
 
-V = TypeVar("V", bound=BaseModel)
+V = TypeVar("V")
 MAX_TRIES = 4
 FIRST_DELAY_S = 0.25
 """The delay before the first retry of an idempotent request. The retries follow after 0.25, 0.5 and 1 s."""
@@ -112,13 +112,6 @@ class RequestRetrier:
         return self._delays_s.pop(0)
 
 
-def compute_deadline(timeout: timedelta | float | None) -> float:
-    """Return the time on the monotonic clock at which a timeout expires, or infinity if there is no timeout."""
-    if timeout is None:
-        return math.inf
-    return time.monotonic() + (timeout.total_seconds() if isinstance(timeout, timedelta) else timeout)
-
-
 def build_run_error(run: RunDetailView) -> TaskFailedError | None:
     """Return the exception that describes a finished run's failure, or `None` if the run succeeded."""
     if run.state == RunState.SUCCEEDED:
@@ -182,15 +175,19 @@ def _parse_problems(response: httpx.Response, address: GatewayAddress) -> list[s
     return [str(problem) for problem in problems]
 
 
+_get_adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
+
+
 def parse_view(view: type[V], value: Json) -> V:
-    """Validate a response body as the given model.
+    """Validate a response body as the given type, such as a model or a list of models.
 
     Raises:
         GatewayUnavailableError: If the body does not match, which means that the server is not a gateway.
     """
     try:
-        return view.model_validate(value)
+        parsed: V = _get_adapter(view).validate_python(value)
     except ValidationError as error:
         raise GatewayUnavailableError(
             f"the response is not a valid gateway response: {format_error_detail(error.errors()[0])}"
         ) from None
+    return parsed

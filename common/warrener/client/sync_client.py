@@ -10,67 +10,283 @@
 By default, the client connects to the address in `WARRENER_GATEWAY`, or else to the Unix socket of `warrener up`.
 Submitting again with the same owner and key returns the same run. The client retries idempotent requests automatically,
 and backs off while the gateway is overloaded.
+
+The methods are the coroutines of `AsyncClient`, running over a `BlockingConnection`. Because that connection never
+suspends them, each call finishes in the calling thread without an event loop. The client therefore works in any thread
+and inside a running event loop, and Ctrl-C interrupts it like any other blocking code.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
-from datetime import datetime, timedelta
-from pathlib import Path
+from contextlib import suppress
+from functools import wraps
 from threading import Lock
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from warrener.api.admin import GatewayHealthView
-from warrener.api.runs import (
-    BulkCancelResult,
-    RunCommandResponse,
-    RunDetailView,
-    RunPage,
-    RunRequest,
-    RunView,
-    SubmitResponse,
-    SubmittedRun,
-)
-from warrener.api.tasks import (
-    DependencyPage,
-    DependencyView,
-    FullLogPageView,
-    LogPage,
-    RunExplanationView,
-    TaskDetailView,
-    TaskExplanationView,
-)
-from warrener.client import address, requests, responses
+from warrener.api.runs import RunDetailView, SubmittedRun
+from warrener.client.address import resolve_gateway_address
+from warrener.client.connection import BlockingConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
-from warrener.client.endpoints.tasks import TaskListApi
-from warrener.client.requests import DEFAULT_IN_FLIGHT, HasRunId, HttpRequest
-from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, UnavailableError
-from warrener.core.ids import LAST_RUN_NAME
+from warrener.client.endpoints.code_packages import CodePackageApi
+from warrener.client.endpoints.data import DataApi
+from warrener.client.endpoints.runs import AsyncRun, RunApi
+from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.requests import DEFAULT_IN_FLIGHT
+from warrener.client.responses import OVERLOAD_TIMEOUT_S
+from warrener.core.errors import ClientClosedError
 from warrener.core.json_utils import Json
-from warrener.messages.control import RunCompletion
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
     from warrener.client.executor import FunctionCallThread, RemoteExecutor
-if TYPE_CHECKING:
-    from warrener.client.async_client import AsyncClient
-    from warrener.workflow.builder import Workflow
+
+A = TypeVar("A")
+A_co = TypeVar("A_co", covariant=True)
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
-class FunctionCallApi:
-    """The methods of `Client` that call functions on users' own workers.
+class _BlockingWrapper(Generic[A_co]):
+    """An object whose `blocking` methods call the coroutine methods of another object."""
 
-    Their implementation is imported on first use, because most CLI commands do not need it.
+    def __init__(self, wrapped: A_co) -> None:
+        self._wrapped = wrapped
+
+
+def blocking(method: Callable[Concatenate[A, P], Awaitable[T]]) -> Callable[Concatenate[_BlockingWrapper[A], P], T]:
+    """Convert a coroutine method to a blocking method with the same signature and docstring.
+
+    If the method has `**kwargs`, mypy requires its `self` to be positional-only.
     """
 
-    def __init__(self, connect: Callable[[], AsyncClient]) -> None:
-        self._connect = connect
+    @wraps(method)
+    def call(self: _BlockingWrapper[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _get_result(method(self._wrapped, *args, **kwargs))
+
+    return call
+
+
+def _get_result(awaitable: Awaitable[T]) -> T:
+    """Run an awaitable that never suspends, and return its result."""
+    steps = awaitable.__await__()
+    try:
+        next(steps)
+    except StopIteration as finished:
+        result: T = finished.value
+        return result
+    steps.close()
+    raise RuntimeError("a client method awaited something other than its connection")
+
+
+class Run(_BlockingWrapper[AsyncRun]):
+    """A handle for a run that the gateway has accepted.
+
+    Attributes:
+        id: The ID of the run.
+        key: The run's idempotency key.
+        new: Whether this submission created the run. It is false if a run with the same key already existed.
+        note: A description of how the existing run differs from this submission, or a warning.
+    """
+
+    def __init__(self, run: AsyncRun) -> None:
+        super().__init__(run)
+        self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
+
+    def __repr__(self) -> str:
+        return f"Run({self.id!r}, key={self.key!r})"
+
+    status = blocking(AsyncRun.status)
+    wait = blocking(AsyncRun.wait)
+    result = blocking(AsyncRun.result)
+    outputs = blocking(AsyncRun.outputs)
+    logs = blocking(AsyncRun.logs)
+    cancel = blocking(AsyncRun.cancel)
+    rerun = blocking(AsyncRun.rerun)
+    explain = blocking(AsyncRun.explain)
+
+    def watch(self) -> Iterator[RunDetailView]:
+        """Yield the run's current state, and then its state after each change, until it has finished."""
+        updates = self._wrapped.watch()
+        with suppress(StopAsyncIteration):
+            while True:
+                yield _get_result(anext(updates))
+
+
+class _Api(RunApi[Run], AdminApi, DataApi, ScheduleApi, CodePackageApi):
+    """The coroutines that `Client` wraps."""
+
+    def _create_handle(self, run: SubmittedRun) -> Run:
+        return Run(AsyncRun(self, self._connection, run))
+
+
+class Client(_BlockingWrapper[_Api]):
+    """A blocking client for the gateway. It is safe to use from several threads."""
+
+    def __init__(
+        self,
+        gateway: str | None = None,
+        *,
+        token: str | None = None,
+        overload_timeout_s: float = OVERLOAD_TIMEOUT_S,
+        on_busy: BusyCallback | None = None,
+    ) -> None:
+        """Create a client. It connects to the gateway on first use.
+
+        Args:
+            gateway: The gateway's address, as `unix:/path` or an HTTP or HTTPS URL. The default is `WARRENER_GATEWAY`,
+                or else the Unix socket of `warrener up`.
+            token: The gateway's bearer token. The default is `WARRENER_TOKEN`.
+            overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
+                the method raises `OverloadedError`.
+            on_busy: Called before each such retry, with the error and the seconds that the client will wait.
+        """
+
+        def create_async_client() -> AsyncClient:
+            from warrener.client.async_client import AsyncClient
+
+            return AsyncClient(gateway, token=token, overload_timeout_s=overload_timeout_s, on_busy=on_busy)
+
+        self._connection = BlockingConnection(resolve_gateway_address(gateway, token), overload_timeout_s, on_busy)
+        super().__init__(_Api(self._connection))
+        self._create_async_client = create_async_client
         self._thread: FunctionCallThread | None = None
         self._is_closed = False
         self._start_lock = Lock()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the client's connections. The runs of unfinished function calls continue."""
+        with self._start_lock:
+            thread, self._thread, self._is_closed = self._thread, None, True
+        if thread is not None:
+            thread.close()
+        self._connection.close()
+
+    # Runs and tasks
+    submit = blocking(_Api.submit)
+    submit_many = blocking(_Api.submit_many)
+    get_run = blocking(_Api.get_run)
+    list_runs = blocking(_Api.list_runs)
+    get_status = blocking(_Api.get_status)
+    get_outputs = blocking(_Api.get_outputs)
+    get_rescue_file = blocking(_Api.get_rescue_file)
+    cancel = blocking(_Api.cancel)
+    cancel_many = blocking(_Api.cancel_many)
+    rerun = blocking(_Api.rerun)
+    change = blocking(_Api.change)
+    add = blocking(_Api.add)
+    skip = blocking(_Api.skip)
+    approve = blocking(_Api.approve)
+    pause = blocking(_Api.pause)
+    resume = blocking(_Api.resume)
+    list_run_completions = blocking(_Api.list_run_completions)
+    list_dependencies = blocking(_Api.list_dependencies)
+    explain_run = blocking(_Api.explain_run)
+    list_tasks = blocking(_Api.list_tasks)
+    list_groups = blocking(_Api.list_groups)
+    get_task = blocking(_Api.get_task)
+    explain_task = blocking(_Api.explain_task)
+    get_log_page = blocking(_Api.get_log_page)
+    get_logs = blocking(_Api.get_logs)
+    get_full_log_page = blocking(_Api.get_full_log_page)
+
+    # Administration
+    get_health = blocking(_Api.get_health)
+    list_config = blocking(_Api.list_config)
+    set_config = blocking(_Api.set_config)
+    unset_config = blocking(_Api.unset_config)
+    get_targets = blocking(_Api.get_targets)
+    apply_targets = blocking(_Api.apply_targets)
+    pause_target = blocking(_Api.pause_target)
+    resume_target = blocking(_Api.resume_target)
+    list_members = blocking(_Api.list_members)
+    list_workers = blocking(_Api.list_workers)
+    drain = blocking(_Api.drain)
+    undrain = blocking(_Api.undrain)
+    list_limits = blocking(_Api.list_limits)
+    get_limit = blocking(_Api.get_limit)
+    set_limit = blocking(_Api.set_limit)
+    remove_limit = blocking(_Api.remove_limit)
+    hold_limit = blocking(_Api.hold_limit)
+    release_limit = blocking(_Api.release_limit)
+    get_scheduling_policy = blocking(_Api.get_scheduling_policy)
+    apply_scheduling_policy = blocking(_Api.apply_scheduling_policy)
+    pause_all = blocking(_Api.pause_all)
+    resume_all = blocking(_Api.resume_all)
+    plan = blocking(_Api.plan)
+    list_pools = blocking(_Api.list_pools)
+    list_dead_letters = blocking(_Api.list_dead_letters)
+    get_dead_letter = blocking(_Api.get_dead_letter)
+    replay_dead_letter = blocking(_Api.replay_dead_letter)
+    delete_dead_letter = blocking(_Api.delete_dead_letter)
+    list_alerts = blocking(_Api.list_alerts)
+    get_alert = blocking(_Api.get_alert)
+    ack_alert = blocking(_Api.ack_alert)
+    send_test_alert = blocking(_Api.send_test_alert)
+    list_email_addresses = blocking(_Api.list_email_addresses)
+    set_email_address = blocking(_Api.set_email_address)
+    confirm_email_address = blocking(_Api.confirm_email_address)
+    remove_email_address = blocking(_Api.remove_email_address)
+
+    # Datasets and events
+    announce = blocking(_Api.announce)
+    announce_many = blocking(_Api.announce_many)
+    retract = blocking(_Api.retract)
+    check_dataset = blocking(_Api.check_dataset)
+    list_datasets = blocking(_Api.list_datasets)
+    get_dataset = blocking(_Api.get_dataset)
+    get_provenance = blocking(_Api.get_provenance)
+    signal = blocking(_Api.signal)
+    ingest = blocking(_Api.ingest)
+    complete = blocking(_Api.complete)
+    apply_sources = blocking(_Api.apply_sources)
+    remove_source = blocking(_Api.remove_source)
+    list_consumers = blocking(_Api.list_consumers)
+    list_deliveries = blocking(_Api.list_deliveries)
+    pause_consumer = blocking(_Api.pause_consumer)
+    resume_consumer = blocking(_Api.resume_consumer)
+    replay_deliveries = blocking(_Api.replay_deliveries)
+    discard_deliveries = blocking(_Api.discard_deliveries)
+    get_cache_stats = blocking(_Api.get_cache_stats)
+    list_cache_entries = blocking(_Api.list_cache_entries)
+    invalidate_cache = blocking(_Api.invalidate_cache)
+    list_circuits = blocking(_Api.list_circuits)
+    open_circuit = blocking(_Api.open_circuit)
+    close_circuit = blocking(_Api.close_circuit)
+    subscribe = blocking(_Api.subscribe)
+    unsubscribe = blocking(_Api.unsubscribe)
+    list_subscriptions = blocking(_Api.list_subscriptions)
+    poll_events = blocking(_Api.poll_events)
+
+    # Deployed workflows, schedules and backfills
+    deploy = blocking(_Api.deploy)
+    undeploy = blocking(_Api.undeploy)
+    list_schedules = blocking(_Api.list_schedules)
+    get_schedule = blocking(_Api.get_schedule)
+    pause_schedule = blocking(_Api.pause_schedule)
+    resume_schedule = blocking(_Api.resume_schedule)
+    pause_schedules = blocking(_Api.pause_schedules)
+    resume_schedules = blocking(_Api.resume_schedules)
+    trigger = blocking(_Api.trigger)
+    list_occurrences = blocking(_Api.list_occurrences)
+    create_backfill = blocking(_Api.create_backfill)
+    get_backfill = blocking(_Api.get_backfill)
+    pause_backfill = blocking(_Api.pause_backfill)
+    resume_backfill = blocking(_Api.resume_backfill)
+    cancel_backfill = blocking(_Api.cancel_backfill)
+
+    # Code packages
+    prepare = blocking(_Api.prepare)
+    upload_package = blocking(_Api.upload_package)
+
+    # Function calls
 
     def call(
         self, function: str, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
@@ -137,579 +353,5 @@ class FunctionCallApi:
             if self._is_closed:
                 raise ClientClosedError
             if self._thread is None:
-                self._thread = FunctionCallThread(self._connect())
+                self._thread = FunctionCallThread(self._create_async_client())
             return self._thread
-
-    def _close_calls(self) -> None:
-        """Stop waiting for unfinished function calls. Their runs continue."""
-        with self._start_lock:
-            thread, self._thread, self._is_closed = self._thread, None, True
-        if thread is not None:
-            thread.close()
-
-
-class Client(FunctionCallApi, AdminApi, TaskListApi):
-    """A blocking client for the gateway. It is safe to use from several threads."""
-
-    def __init__(
-        self,
-        gateway: str | None = None,
-        *,
-        token: str | None = None,
-        overload_timeout_s: float = responses.OVERLOAD_TIMEOUT_S,
-        on_busy: Callable[[OverloadedError, float], None] | None = None,
-    ) -> None:
-        """Create a client. It connects to the gateway on first use.
-
-        Args:
-            gateway: The gateway's address, as `unix:/path` or an HTTP or HTTPS URL. The default is `WARRENER_GATEWAY`,
-                or else the Unix socket of `warrener up`.
-            token: The gateway's bearer token. The default is `WARRENER_TOKEN`.
-            overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
-                the method raises `OverloadedError`.
-            on_busy: Called before each such retry, with the error and the seconds that the client will wait.
-        """
-        import httpx
-
-        def create_async_client() -> AsyncClient:
-            from warrener.client.async_client import AsyncClient
-
-            return AsyncClient(gateway, token=token, overload_timeout_s=overload_timeout_s, on_busy=on_busy)
-
-        super().__init__(create_async_client)
-        self._address = address.resolve_gateway_address(gateway, token)
-        self._overload_timeout_s, self._on_busy = overload_timeout_s, on_busy
-        self._http = httpx.Client(
-            base_url=self._address.base_url,
-            headers=self._address.headers,
-            transport=httpx.HTTPTransport(verify=self._address.uses_tls, uds=self._address.socket),
-            trust_env=False,
-        )
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Close the client's connections. The runs of unfinished function calls continue."""
-        self._close_calls()
-        self._http.close()
-
-    # Runs
-
-    def submit(
-        self,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
-        params: Mapping[str, Json] | None = None,
-        *,
-        key: str | None = None,
-        owner: str | None = None,
-        priority: int | None = None,
-        logical_time: datetime | None = None,
-        tags: Sequence[str] = (),
-        note: str = "",
-        rescue: Mapping[str, Json] | None = None,
-        **extra: Any,
-    ) -> Run:
-        """Submit one run of a workflow, and return when the run is committed.
-
-        If the gateway is overloaded, this method waits and retries.
-
-        Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
-            params: The values of the workflow's parameters.
-            key: An idempotency key. Submitting again with the same owner and key returns the same run.
-            owner: The owner of the run. The default is the current user's name.
-            priority: A priority from 0 to 9, where 9 starts first. It overrides the priority of every task.
-            logical_time: The point in time that the run is about, such as the day whose data it processes.
-            tags: Tags by which `list_runs` can find the run.
-            note: A free-text note for users.
-            rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
-            **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `not_before` and `expires`.
-
-        Returns:
-            A handle for the run.
-
-        Raises:
-            InvalidWorkflowError: If the workflow or an argument is invalid.
-            GatewayUnavailableError: If the gateway is unreachable.
-            OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
-        """
-        run_request = requests.build_run_request(
-            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **extra
-        )
-        return self.submit_many(workflow, [run_request], owner=owner)[0]
-
-    def submit_many(
-        self,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
-        runs: Sequence[RunRequest | Mapping[str, Any]],
-        *,
-        owner: str | None = None,
-    ) -> list[Run]:
-        """Submit several runs of one workflow in one transaction, so that either all or none are accepted.
-
-        Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
-            runs: One `RunRequest` per run, or a mapping of its fields such as `{"params": {"day": 1}, "key": "day-1"}`.
-            owner: The owner of the runs. The default is the current user's name.
-
-        Returns:
-            A handle for each run, in the order of `runs`.
-
-        Raises:
-            InvalidWorkflowError: If the workflow or one of the runs is invalid.
-        """
-        response = self._send(requests.build_submission(workflow, owner=owner, runs=runs))
-        return [Run(self, run) for run in responses.parse_view(SubmitResponse, response).runs]
-
-    def get_run(self, run: str) -> Run:
-        """Return a handle for an existing run, given its ID, a unique prefix of its ID, or `last`.
-
-        Raises:
-            NotFoundError: If no run matches.
-            ConflictError: If several runs match the prefix.
-        """
-        found = self.get_status(run)
-        return Run(self, SubmittedRun(id=found.id, key=found.key, new=False))
-
-    def list_runs(
-        self,
-        *,
-        state: Sequence[str] = (),
-        owner: str | None = None,
-        workflow: str | None = None,
-        tags: Sequence[str] = (),
-        params: Mapping[str, Json] | None = None,
-        outputs: Mapping[str, Json] | None = None,
-        before: str | None = None,
-        limit: int = 50,
-    ) -> RunPage:
-        """Return a page of runs, newest first.
-
-        A search by tags, parameters or outputs scans only a few thousand runs per page. A page can therefore be empty
-        although more matches follow, so continue until its `next` is `None`.
-
-        Args:
-            state: The run states to list. The default is all states.
-            owner: List only the runs of this owner.
-            workflow: List only the runs of the workflow with this name.
-            tags: List only runs that have all of these tags.
-            params: List only runs that were given all of these parameter values.
-            outputs: List only runs whose tasks' outputs contain all of these values.
-            before: The `next` value of the previous page.
-            limit: The maximum number of runs.
-        """
-        request = requests.build_list_runs(
-            state=state, owner=owner, workflow=workflow, tags=tags, params=params, outputs=outputs,
-            before=before, limit=limit,
-        )  # fmt: skip
-        return responses.parse_view(RunPage, self._send(request))
-
-    def get_status(self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None) -> RunDetailView:
-        """Return the current state of a run and its tasks.
-
-        Args:
-            run: The ID of the run.
-            wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
-            etag: The `seen` value of an earlier response.
-            max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
-        """
-        return responses.parse_view(
-            RunDetailView, self._send(requests.build_get_run(run, wait_s=wait_s, etag=etag, max_tasks=max_tasks))
-        )
-
-    def get_outputs(self, run: str) -> dict[str, Json]:
-        """Return the outputs of a run's succeeded tasks, by task name."""
-        outputs: dict[str, Json] = self._send(HttpRequest("GET", requests.build_path("runs", run, "outputs")))
-        return outputs
-
-    def get_rescue_file(self, run: str) -> dict[str, Json]:
-        """Return a run's rescue file, which lists its completed work. Pass it to `submit` as `rescue`.
-
-        Raises:
-            NotFoundError: If there is no such run.
-            ConflictError: If a rescue file cannot be created for the run.
-        """
-        found: dict[str, Json] = self._send(HttpRequest("GET", requests.build_path("runs", run, "rescue")))
-        return found
-
-    def cancel(self, run: str, *, reason: str = "") -> RunView:
-        """Request the cancellation of a run. The `reason` is shown on its cancelled tasks.
-
-        Raises:
-            ConflictError: If the run has already finished.
-        """
-        return responses.parse_view(RunView, self._send(requests.build_cancel(run, reason)))
-
-    def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCancelResult]:
-        """Cancel up to 10,000 runs in one request.
-
-        Args:
-            runs: The IDs of the runs, or the handles that `submit` returned.
-            reason: The reason to show on the cancelled tasks.
-
-        Returns:
-            One result per run. Its `problem` field is set if the run could not be cancelled.
-        """
-        return [
-            responses.parse_view(BulkCancelResult, item)
-            for item in self._send(requests.build_bulk_command("cancel", runs, reason))
-        ]
-
-    def rerun(
-        self,
-        run: str,
-        tasks: Sequence[str] = (),
-        *,
-        skip_downstream: bool = False,
-        cancel: bool = False,
-        fresh_items: bool = False,
-        workflow: Workflow | Mapping[str, Json] | Path | str | None = None,
-        reason: str = "",
-    ) -> RunCommandResponse:
-        """Run some tasks of a run again, together with their downstream tasks.
-
-        Args:
-            run: The ID of the run.
-            tasks: The names of the tasks. The default is all failed tasks.
-            skip_downstream: Whether to rerun only these tasks, and not the tasks that depend on them.
-            cancel: Whether to cancel the current attempts of these tasks first.
-            fresh_items: Whether maps among these tasks determine their items again.
-            workflow: A corrected definition. The tasks that it changes are also run again.
-            reason: The reason to record in the run's audit log.
-        """
-        extra: dict[str, Json] = {
-            "tasks": list(tasks),
-            "skip_downstream": skip_downstream,
-            "cancel": cancel,
-            "fresh_items": fresh_items,
-        }
-        if workflow is not None:
-            extra["workflow"] = requests.load_definition(workflow)
-        return responses.parse_view(
-            RunCommandResponse, self._send(requests.build_run_command("rerun", run, reason, **extra))
-        )
-
-    def change(
-        self,
-        run: str,
-        *,
-        params: Mapping[str, Json] | None = None,
-        priority: int | None = None,
-        task: str | None = None,
-        fields: Mapping[str, Json] | None = None,
-        reason: str = "",
-    ) -> RunCommandResponse:
-        """Change a run's parameters or priority, or a task's fields. Only tasks that have not started are affected.
-
-        Args:
-            run: The ID of the run.
-            params: New values for some of the parameters.
-            priority: A new priority from 0 to 9.
-            task: The name of the task whose fields are changed.
-            fields: The task's new fields. A value of `None` removes a field.
-            reason: The reason to record in the run's audit log.
-
-        Raises:
-            InvalidWorkflowError: If the changes are invalid for this workflow.
-            ConflictError: If the run has finished.
-        """
-        extra = {
-            "params": requests.as_dict("params", params),
-            "priority": priority,
-            "task": task,
-            "fields": requests.as_dict("fields", fields),
-        }
-        return responses.parse_view(
-            RunCommandResponse, self._send(requests.build_run_command("change", run, reason, **extra))
-        )
-
-    def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> RunCommandResponse:
-        """Add the tasks of a definition to a run. The new tasks may depend on the run's existing tasks.
-
-        Raises:
-            InvalidWorkflowError: If the new tasks are invalid.
-            ConflictError: If the run's state does not allow adding tasks.
-        """
-        return responses.parse_view(
-            RunCommandResponse, self._send(requests.build_run_command("add", run, reason, workflow=dict(workflow)))
-        )
-
-    def skip(
-        self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
-    ) -> RunCommandResponse:
-        """Skip a task that is waiting or has failed.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            succeeded: Whether the run continues as if the task had succeeded.
-            output: The task's output, if `succeeded` is true.
-            reason: The reason to record in the run's audit log.
-        """
-        extra = {"task": task, "succeeded": succeeded, "output": output}
-        return responses.parse_view(
-            RunCommandResponse, self._send(requests.build_run_command("skip", run, reason, **extra))
-        )
-
-    def approve(
-        self, run: str, task: str, answer: Mapping[str, Json] | None = None, *, rejected: bool = False, reason: str = ""
-    ) -> RunCommandResponse:
-        """Approve or reject a task that is waiting for a person's decision.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            answer: The values of the fields that the task requests.
-            rejected: Whether to reject the task, which makes it fail.
-            reason: The reason to record in the run's audit log.
-
-        Raises:
-            InvalidWorkflowError: If `answer` does not match the requested fields.
-        """
-        extra = {"task": task, "rejected": rejected, "answer": dict(answer or {})}
-        return responses.parse_view(
-            RunCommandResponse, self._send(requests.build_run_command("approve", run, reason, **extra))
-        )
-
-    def pause(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Pause a run. No new tasks start, and running tasks continue."""
-        return responses.parse_view(RunCommandResponse, self._send(requests.build_run_command("pause", run, reason)))
-
-    def resume(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Resume a paused run."""
-        return responses.parse_view(RunCommandResponse, self._send(requests.build_run_command("resume", run, reason)))
-
-    def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
-        """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
-
-        Runs that are no longer in the database are omitted.
-        """
-        return [responses.parse_view(RunCompletion, item) for item in self._send(requests.build_list_completions(runs))]
-
-    def list_dependencies(self, run: str) -> list[DependencyView]:
-        """Return the dependencies between the tasks of a run."""
-        return responses.parse_view(
-            DependencyPage, self._send(HttpRequest("GET", requests.build_path("runs", run, "dependencies")))
-        ).needs
-
-    def explain_run(self, run: str) -> RunExplanationView:
-        """Return an explanation of what a run and its unfinished tasks are waiting for."""
-        return responses.parse_view(
-            RunExplanationView, self._send(HttpRequest("GET", requests.build_path("runs", run, "explanation")))
-        )
-
-    # Tasks
-
-    def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
-        """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""
-        return responses.parse_view(TaskDetailView, self._send(requests.build_get_task(run, task, attempt)))
-
-    def explain_task(self, run: str, task: str) -> TaskExplanationView:
-        """Return an explanation of what a task is waiting for."""
-        return responses.parse_view(
-            TaskExplanationView,
-            self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "explanation"))),
-        )
-
-    def get_log_page(
-        self,
-        run: str,
-        task: str,
-        *,
-        stream: Literal["stdout", "stderr"] = "stdout",
-        attempt: int | None = None,
-        start: int = 0,
-    ) -> LogPage:
-        """Return a page of a task's log.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            stream: The output stream to read.
-            attempt: The number of the attempt. The default is the latest attempt.
-            start: The offset in characters at which to start.
-
-        Returns:
-            The page. While its `open` field is true, more output may follow at the offset `next`.
-        """
-        request = requests.build_get_log_page(run, task, stream=stream, attempt=attempt, start=start)
-        return responses.parse_view(LogPage, self._send(request))
-
-    def get_logs(
-        self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
-    ) -> str:
-        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
-        if run == LAST_RUN_NAME:  # Read all pages from the same run, even if another is submitted meanwhile.
-            run = (self.get_status(run, max_tasks=0)).id
-        chunks: list[str] = []
-        start = 0
-        while True:
-            page = self.get_log_page(run, task, stream=stream, attempt=attempt, start=start)
-            if not page.chunks:
-                return "".join(chunks)
-            chunks += [chunk.text for chunk in page.chunks]
-            start = page.next
-
-    def get_full_log_page(self, run: str, task: str, *, attempt: int | None = None, start: int = 0) -> FullLogPageView:
-        """Return a page of a job's full log, which is read from the job's site.
-
-        Pass the page's `next` as `start` to get the next page, until `next` is `None`.
-
-        Raises:
-            NotFoundError: If the site has no more of the log than the database has.
-            ConflictError: If no worker at the site responds.
-        """
-        request = requests.build_get_full_log_page(run, task, attempt=attempt, start=start)
-        return responses.parse_view(FullLogPageView, self._send(request))
-
-    def get_health(self) -> GatewayHealthView:
-        """Return whether the gateway can reach the database and the broker.
-
-        Raises:
-            GatewayUnavailableError: If the gateway itself is unreachable.
-        """
-        import httpx
-
-        try:
-            return responses.parse_view(GatewayHealthView, self._http.get("/health", timeout=requests.TIMEOUT_S).json())
-        except (httpx.TransportError, ValueError) as error:
-            raise responses.build_unavailable_error(self._address, error) from None
-
-    # Sending requests
-
-    def _send(self, request: HttpRequest) -> Json:
-        retrier = responses.RequestRetrier(request, self._overload_timeout_s)
-        while True:
-            try:
-                return self._send_once(request)
-            except (GatewayUnavailableError, OverloadedError) as error:
-                delay_s = retrier.next_delay_s(error)
-                if delay_s is None:
-                    raise
-                if isinstance(error, OverloadedError) and self._on_busy is not None:
-                    self._on_busy(error, delay_s)
-            time.sleep(delay_s)
-
-    def _send_once(self, request: HttpRequest) -> Json:
-        import httpx
-
-        if self._http.is_closed:
-            raise ClientClosedError
-        try:
-            response = self._http.request(
-                request.method,
-                request.full_path,
-                params=request.query,
-                **request.body_kwargs,
-                timeout=httpx.Timeout(request.timeout_s, pool=None),
-            )
-        except httpx.TransportError as error:
-            raise responses.build_unavailable_error(self._address, error) from None
-        return responses.parse_response(response, self._address)
-
-
-class Run:
-    """A handle for a run that the gateway has accepted.
-
-    Attributes:
-        id: The ID of the run.
-        key: The run's idempotency key.
-        new: Whether this submission created the run. It is false if a run with the same key already existed.
-        note: A description of how the existing run differs from this submission, or a warning.
-    """
-
-    def __init__(self, client: Client, run: SubmittedRun) -> None:
-        self._client = client
-        self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
-
-    def __repr__(self) -> str:
-        return f"Run({self.id!r}, key={self.key!r})"
-
-    def status(self) -> RunDetailView:
-        """Return the current state of the run and its tasks."""
-        return self._client.get_status(self.id)
-
-    def watch(self) -> Iterator[RunDetailView]:
-        """Yield the run's current state, and then its state after each change, until it has finished."""
-        detail = self.status()
-        yield detail
-        while not detail.is_finished:
-            newer = self._client.get_status(self.id, wait_s=requests.LONG_POLL_S, etag=detail.etag)
-            if newer.etag != detail.etag:
-                yield newer
-            detail = newer
-
-    def wait(self, timeout: timedelta | float | None = None) -> RunDetailView:
-        """Wait until the run has finished, and return its final state.
-
-        This method keeps waiting if the gateway is temporarily unavailable.
-
-        Args:
-            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
-
-        Raises:
-            TimeoutError: If the run has not finished in time. The run is not cancelled.
-        """
-        deadline_s = responses.compute_deadline(timeout)
-        etag = ""
-        while True:
-            remaining_s = deadline_s - time.monotonic()
-            wait_s = round(max(0.0, min(requests.LONG_POLL_S, remaining_s)), 3)
-            try:
-                detail = self._client.get_status(self.id, wait_s=wait_s if etag else 0, etag=etag)
-            except UnavailableError:
-                if remaining_s <= 0:
-                    raise
-                time.sleep(min(1.0, remaining_s))
-                continue
-            if detail.is_finished:
-                return detail
-            if remaining_s <= 0:
-                raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
-            etag = detail.etag
-
-    def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:
-        """Wait until the run has finished, and return the outputs of its tasks by name.
-
-        Args:
-            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
-
-        Raises:
-            TaskFailedError: If the run failed or was cancelled.
-            TimeoutError: If the run has not finished in time. The run is not cancelled.
-        """
-        detail = self.wait(timeout)
-        failure = responses.build_run_error(detail)
-        if failure is not None:
-            raise failure
-        return self.outputs()
-
-    def outputs(self) -> dict[str, Json]:
-        """Return the outputs of the run's succeeded tasks, by task name."""
-        return self._client.get_outputs(self.id)
-
-    def logs(self, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None) -> str:
-        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
-        return self._client.get_logs(self.id, task, stream=stream, attempt=attempt)
-
-    def cancel(self) -> RunView:
-        """Request the cancellation of the run.
-
-        Raises:
-            ConflictError: If the run has already finished.
-        """
-        return self._client.cancel(self.id)
-
-    def rerun(self) -> RunCommandResponse:
-        """Run the failed and cancelled tasks of the run again."""
-        return self._client.rerun(self.id)
-
-    def explain(self) -> RunExplanationView:
-        """Return an explanation of what the run and its unfinished tasks are waiting for."""
-        return self._client.explain_run(self.id)

@@ -15,7 +15,7 @@ from warrener.api.runs import RunRequest, RunView
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import get_control_queue
 from warrener.client.async_client import AsyncClient
-from warrener.client.sync_client import Client
+from warrener.client.connection import BlockingConnection
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, GatewayUnavailableError, InvalidWorkflowError, NotFoundError
 from warrener.db.base import ChangeSet, Store
@@ -42,8 +42,10 @@ async def test_cli_cancels_many_runs_in_one_request(
     client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request: list[str] = []
-    make_request = Client._send
-    monkeypatch.setattr(Client, "_send", lambda self, what: request.append(what.path) or make_request(self, what))
+    make_request = BlockingConnection.send
+    monkeypatch.setattr(
+        BlockingConnection, "send", lambda self, what: request.append(what.path) or make_request(self, what)
+    )
     monkeypatch.setenv("WARRENER_GATEWAY", settings.listen_url)
     first, *others = [run.id for run in await client.submit_many(WORKFLOW, [RunRequest() for _ in range(9)])]
     args = ["cancel", first[:-1], first, *others, "0" * 16]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 import os
 import re
@@ -14,12 +13,12 @@ import httpx
 import pytest
 
 from tests.support.web_server import FakeResponse, WebServer
-from warrener.api.runs import RunDetailView, RunRequest, SubmittedRun
+from warrener.api.runs import RunDetailView, RunRequest
 from warrener.client import address, requests, responses
 from warrener.client.address import GatewayAddress
-from warrener.client.async_client import AsyncClient, AsyncRun
+from warrener.client.async_client import AsyncClient
 from warrener.client.requests import HttpRequest
-from warrener.client.sync_client import Client, Run
+from warrener.client.sync_client import Client
 from warrener.core.errors import (
     ConflictError,
     GatewayUnavailableError,
@@ -215,15 +214,6 @@ def test_gateway_address_is_read_from_environment(monkeypatch: pytest.MonkeyPatc
         address.resolve_gateway_address("gateway:80", None)
 
 
-@pytest.mark.parametrize(("sync", "on_loop"), [(Client, AsyncClient), (Run, AsyncRun)])
-def test_sync_and_async_clients_have_same_methods(sync: type, on_loop: type) -> None:
-    def public(one: type) -> dict[str, list[str]]:
-        methods = {name: method for name, method in vars(one).items() if name[0] != "_"}
-        return {name: list(inspect.signature(method).parameters) for name, method in methods.items()}
-
-    assert public(sync) == public(on_loop)
-
-
 # ── Overloaded gateway (HTTP 429) ──
 
 
@@ -269,18 +259,7 @@ def test_overload_retries_stop_at_timeout() -> None:
     )
 
 
-def test_runs_can_be_given_as_ids_or_run_objects() -> None:
-    run = Run(Client("unix:/nowhere"), SubmittedRun(id="0123456789abcdef", key="k", new=True))
-    assert requests.build_bulk_command("cancel", [run, "x"]).body == {"runs": [run.id, "x"]}
-    assert requests.build_list_completions([run]).body == {"runs": [run.id]}
-
-
 @pytest.mark.parametrize("given", [None, b"workflow: w", 3])
 def test_wrong_workflow_type_is_rejected_with_expected_types(given: object) -> None:
     with pytest.raises(InvalidWorkflowError, match="expected a Workflow, a mapping"):
         requests.load_definition(given)  # type: ignore[arg-type]
-
-
-def test_state_filter_accepts_single_value() -> None:
-    make_request = requests.build_list_runs(state="running", owner=None, workflow=None, before=None, limit=50)
-    assert make_request.query == {"state": ["running"], "limit": 50}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from warrener.client import requests
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError
 
@@ -21,7 +20,7 @@ def start_runs(harness: EventsHarness, count: int) -> list[str]:
 
 
 def resolve(harness: EventsHarness, name: str) -> str:
-    return str(harness.client._send(requests.build_get_run(name))["id"])
+    return harness.client.get_status(name).id
 
 
 def test_last_is_newest_run() -> None:
@@ -52,15 +51,9 @@ def test_bulk_command_resolves_names_and_applies_once_per_run() -> None:
     harness = EventsHarness()
     first, second = start_runs(harness, 2)
     with pytest.raises(InvalidRequestError, match=r"^409 "):
-        harness.client._send(requests.build_bulk_command("cancel", [first, first[:4]]))
+        harness.client.cancel_many([first, first[:4]])
     harness.settle()
     assert harness.get_run(first).state == "running"
 
-    results = harness.client._send(requests.build_bulk_command("cancel", ["last", first[:12], second]))
-    assert [(result["run"], result["problem"]) for result in results] == [(second, ""), (first, "")]
-
-
-@pytest.mark.parametrize(("name", "is_repeated"), [("last", False), ("0" * 16, True)])
-def test_commands_for_last_are_not_repeated(name: str, is_repeated: bool) -> None:
-    commands = requests.build_cancel(name, ""), requests.build_bulk_command("cancel", [name])
-    assert {command.idempotent for command in commands} == {is_repeated}
+    results = harness.client.cancel_many(["last", first[:12], second])
+    assert [(result.run, result.problem) for result in results] == [(second, ""), (first, "")]

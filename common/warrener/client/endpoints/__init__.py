@@ -1,4 +1,5 @@
-"""Mixins that add methods to `Client` and `AsyncClient`, with one module per topic.
+"""The methods of both clients, with one module per topic.
 
-Each module has a blocking class and an asyncio class with the same methods and the same docstrings.
+Each method is written once, as a coroutine. `AsyncClient` inherits it, and `Client` wraps it with `blocking`. A method
+must therefore await only its `Connection`, and never `asyncio` directly.
 """

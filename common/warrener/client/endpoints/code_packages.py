@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import os
-from abc import ABC, abstractmethod
 from base64 import urlsafe_b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -13,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.api.code_packages import OfferPackageResponse
-from warrener.client.requests import HttpRequest, load_definition
-from warrener.client.responses import parse_view
+from warrener.client.endpoints.base import Endpoints
+from warrener.client.requests import build_path, load_definition
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.code_package import GIT_PREFIX, PACKAGE_CHUNK_BYTES, CodePackage, build_package, checkout_git_source
@@ -25,44 +23,8 @@ if TYPE_CHECKING:
     _WorkflowSource = Workflow | Mapping[str, Json] | Path | str
 
 
-class CodePackageApi(ABC):
-    """The methods of `Client` that upload code packages."""
-
-    @abstractmethod
-    def _send(self, request: HttpRequest) -> Json: ...
-
-    def prepare(
-        self, workflow: _WorkflowSource, *, code: Path | str | None = None, env: str | None = None
-    ) -> dict[str, Json]:
-        """Upload a workflow's code, and return a definition that is ready for `submit` or `deploy`.
-
-        Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file. If `code` is a Git URL, the
-                path is relative to the root of the repository.
-            code: A directory, or a commit given as `git+URL@COMMIT`. The gateway stores its files.
-            env: The name of the set of `values` to use.
-
-        Raises:
-            InvalidRequestError: If the code cannot be packaged, or the workflow is missing or invalid.
-        """
-        definition, package = _prepare_definition(workflow, code, env)
-        if package is not None:
-            self.upload_package(package)
-        return definition
-
-    def upload_package(self, package: CodePackage) -> None:
-        """Upload a code package to the gateway. Only the chunks that the gateway does not have yet are sent."""
-        offer, chunks = _build_offer(package)
-        while missing := parse_view(OfferPackageResponse, self._send(offer)).missing:
-            for digest in missing:
-                self._send(_build_chunk_upload(package, chunks[digest]))
-
-
-class AsyncCodePackageApi(ABC):
-    """The methods of `AsyncClient` that upload code packages."""
-
-    @abstractmethod
-    async def _send(self, request: HttpRequest) -> Json: ...
+class CodePackageApi(Endpoints):
+    """The client methods that upload code packages."""
 
     async def prepare(
         self, workflow: _WorkflowSource, *, code: Path | str | None = None, env: str | None = None
@@ -78,17 +40,20 @@ class AsyncCodePackageApi(ABC):
         Raises:
             InvalidRequestError: If the code cannot be packaged, or the workflow is missing or invalid.
         """
-        definition, package = await asyncio.to_thread(_prepare_definition, workflow, code, env)
+        definition, package = await self._connection.run_blocking(lambda: _prepare_definition(workflow, code, env))
         if package is not None:
             await self.upload_package(package)
         return definition
 
     async def upload_package(self, package: CodePackage) -> None:
         """Upload a code package to the gateway. Only the chunks that the gateway does not have yet are sent."""
-        offer, chunks = _build_offer(package)
-        while missing := parse_view(OfferPackageResponse, await self._send(offer)).missing:
+        path, content = build_path("code-packages", package.digest), memoryview(package.content)
+        chunks = [content[start : start + PACKAGE_CHUNK_BYTES] for start in range(0, len(content), PACKAGE_CHUNK_BYTES)]
+        digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]
+        while missing := (await self._put(OfferPackageResponse, path, {"chunks": digests})).missing:
             for digest in missing:
-                await self._send(_build_chunk_upload(package, chunks[digest]))
+                body = {"content": urlsafe_b64encode(chunks[digests.index(digest)]).decode()}
+                await self._post(object, f"{path}/chunks", body)
 
 
 class SubmitAttachments(NamedTuple):
@@ -144,18 +109,3 @@ def _prepare_definition(
                 attachments.resolve_path(workflow), str(workflow), overrides=attachments.workflow_fields
             ).definition, attachments.package
         return load_definition(workflow) | attachments.workflow_fields, attachments.package
-
-
-def _build_offer(package: CodePackage) -> tuple[HttpRequest, dict[str, memoryview]]:
-    content = memoryview(package.content)
-    chunks = [content[offset : offset + PACKAGE_CHUNK_BYTES] for offset in range(0, len(content), PACKAGE_CHUNK_BYTES)]
-    digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]
-    return HttpRequest("PUT", f"/code-packages/{package.digest}", body={"chunks": digests}), dict(
-        zip(digests, chunks, strict=True)
-    )
-
-
-def _build_chunk_upload(package: CodePackage, content: memoryview) -> HttpRequest:
-    return HttpRequest(
-        "POST", f"/code-packages/{package.digest}/chunks", body={"content": urlsafe_b64encode(content).decode()}
-    )

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from typer.testing import CliRunner
 
+from warrener.client.connection import BlockingConnection
 from warrener.client.requests import HttpRequest
-from warrener.client.sync_client import Client
 from warrener_services.cli.__main__ import app
 
 RUN = "d1zpmjh0g7qbnmez"
@@ -21,7 +22,7 @@ def answering(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[HttpRequest]
     request: list[HttpRequest] = []
     run = {"id": RUN, "workflow": "w", "owner": "me", "key": "k", "state": "running"}
     answer = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
-    monkeypatch.setattr(Client, "_send", lambda _, make_request: request.append(make_request) or answer)
+    monkeypatch.setattr(BlockingConnection, "send", AsyncMock(side_effect=lambda sent: request.append(sent) or answer))
     return request
 
 
@@ -79,5 +80,5 @@ def test_rerun_writes_rescue_file_without_changing_run(monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("args", [["runs"], ["runs", "--limit", "5"], ["runs", "list", "--limit", "5"]])
 def test_runs_group_lists_runs_by_default(monkeypatch: pytest.MonkeyPatch, args: list[str]) -> None:
-    monkeypatch.setattr(Client, "_send", lambda *_: {"runs": [], "next": None})
+    monkeypatch.setattr(BlockingConnection, "send", AsyncMock(return_value={"runs": [], "next": None}))
     assert CliRunner().invoke(app, args).stdout == "There are no runs yet.\n"

@@ -1,0 +1,127 @@
+"""The connections through which the clients reach the gateway: one for asyncio, and one that blocks."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from warrener.api.admin import GatewayHealthView
+from warrener.client.address import GatewayAddress
+from warrener.client.requests import TIMEOUT_S, HttpRequest
+from warrener.client.responses import RequestRetrier, build_unavailable_error, parse_response, parse_view
+from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError
+from warrener.core.json_utils import Json
+
+if TYPE_CHECKING:
+    import httpx
+
+T = TypeVar("T")
+BusyCallback = Callable[[OverloadedError, float], None]
+"""Receives the error of an overloaded gateway, and the seconds that the client will wait before it retries."""
+
+
+class Connection(ABC):
+    """Sends requests to the gateway and retries them. A subclass provides every operation that has to wait."""
+
+    def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
+        self._address, self._overload_timeout_s, self._on_busy = address, overload_timeout_s, on_busy
+
+    async def send(self, request: HttpRequest) -> Json:
+        """Send a request, with retries, and return the body of the response."""
+        retrier = RequestRetrier(request, self._overload_timeout_s)
+        while True:
+            try:
+                response = await self._send_once(request.method, request.full_path, request.timeout_s, **request.kwargs)
+                return parse_response(response, self._address)
+            except (GatewayUnavailableError, OverloadedError) as error:
+                delay_s = retrier.next_delay_s(error)
+                if delay_s is None:
+                    raise
+                if isinstance(error, OverloadedError) and self._on_busy is not None:
+                    self._on_busy(error, delay_s)
+            await self.sleep(delay_s)
+
+    async def get_health(self) -> GatewayHealthView:
+        """Return the gateway's health report, which it also sends with an error status. There are no retries."""
+        response = await self._send_once("GET", "/health", TIMEOUT_S)
+        try:
+            return parse_view(GatewayHealthView, response.json())
+        except ValueError as error:
+            raise build_unavailable_error(self._address, error) from None
+
+    async def _send_once(self, method: str, path: str, timeout_s: float, **kwargs: Any) -> httpx.Response:
+        import httpx
+
+        try:
+            return await self._request(method, path, timeout=httpx.Timeout(timeout_s, pool=None), **kwargs)
+        except httpx.TransportError as error:
+            raise build_unavailable_error(self._address, error) from None
+
+    @abstractmethod
+    async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
+        """Pass a request to httpx, or raise `ClientClosedError` if the connection has been closed."""
+
+    @abstractmethod
+    async def sleep(self, delay_s: float) -> None:
+        """Wait for a number of seconds."""
+
+    @abstractmethod
+    async def run_blocking(self, function: Callable[[], T]) -> T:
+        """Call a function that blocks, such as one that reads files, and return its result."""
+
+
+class AsyncConnection(Connection):
+    """A connection that waits on the asyncio event loop."""
+
+    def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
+        import httpx
+
+        super().__init__(address, overload_timeout_s, on_busy)
+        transport = httpx.AsyncHTTPTransport(verify=address.uses_tls, uds=address.socket)
+        self._http = httpx.AsyncClient(
+            base_url=address.base_url, headers=address.headers, transport=transport, trust_env=False
+        )
+
+    async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
+        if self._http.is_closed:
+            raise ClientClosedError
+        return await self._http.request(method, path, **kwargs)
+
+    async def sleep(self, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+
+    async def run_blocking(self, function: Callable[[], T]) -> T:
+        return await asyncio.to_thread(function)
+
+    async def close(self) -> None:
+        await self._http.aclose()
+
+
+class BlockingConnection(Connection):
+    """A connection that blocks the calling thread. Its coroutines never suspend, so they need no event loop."""
+
+    def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
+        import httpx
+
+        super().__init__(address, overload_timeout_s, on_busy)
+        transport = httpx.HTTPTransport(verify=address.uses_tls, uds=address.socket)
+        self._http = httpx.Client(
+            base_url=address.base_url, headers=address.headers, transport=transport, trust_env=False
+        )
+
+    async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
+        if self._http.is_closed:
+            raise ClientClosedError
+        return self._http.request(method, path, **kwargs)
+
+    async def sleep(self, delay_s: float) -> None:
+        time.sleep(delay_s)  # noqa: ASYNC251 - there is no event loop to yield to
+
+    async def run_blocking(self, function: Callable[[], T]) -> T:
+        return function()
+
+    def close(self) -> None:
+        self._http.close()

@@ -1,0 +1,39 @@
+"""The base class of the groups of client methods."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, TypeVar
+
+from warrener.client.address import get_default_owner
+from warrener.client.connection import Connection
+from warrener.client.requests import HttpRequest
+from warrener.client.responses import parse_view
+from warrener.core.json_utils import Json
+
+V = TypeVar("V")
+
+
+class Endpoints:
+    """Sends requests, and parses each response as the given `view` type."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._owner = get_default_owner()
+
+    async def _get(self, view: type[V], path: str, /, **query: Any) -> V:
+        return await self._send(view, HttpRequest("GET", path, query))
+
+    async def _post(
+        self, view: type[V], path: str, body: Mapping[str, Json] | None = None, *, idempotent: bool = True, **query: Any
+    ) -> V:
+        return await self._send(view, HttpRequest("POST", path, query, body, idempotent=idempotent))
+
+    async def _put(self, view: type[V], path: str, body: Mapping[str, Json]) -> V:
+        return await self._send(view, HttpRequest("PUT", path, body=body))
+
+    async def _delete(self, view: type[V], path: str, *, idempotent: bool = False) -> V:
+        return await self._send(view, HttpRequest("DELETE", path, idempotent=idempotent))
+
+    async def _send(self, view: type[V], request: HttpRequest) -> V:
+        return parse_view(view, await self._connection.send(request))

@@ -1,0 +1,601 @@
+"""The client methods that submit, inspect and control runs, and the handle for one run."""
+
+from __future__ import annotations
+
+import math
+import time
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Mapping, Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
+
+from warrener.api.runs import (
+    BulkCancelResult,
+    RunCommandResponse,
+    RunDetailView,
+    RunPage,
+    RunRequest,
+    RunView,
+    SubmitResponse,
+    SubmittedRun,
+)
+from warrener.api.tasks import (
+    DependencyPage,
+    DependencyView,
+    FullLogPageView,
+    LogPage,
+    RunExplanationView,
+    TaskDetailView,
+    TaskExplanationView,
+    TaskGroupPage,
+    TaskPage,
+)
+from warrener.client.connection import Connection
+from warrener.client.endpoints.base import Endpoints
+from warrener.client.requests import (
+    LONG_POLL_S,
+    TIMEOUT_S,
+    HttpRequest,
+    as_dict,
+    as_list,
+    build_path,
+    build_raw_submission,
+    build_run_request,
+    build_submission,
+    load_definition,
+    serialize_definition,
+    serialize_run,
+)
+from warrener.client.responses import build_run_error
+from warrener.core.errors import UnavailableError
+from warrener.core.ids import LAST_RUN_NAME
+from warrener.core.json_utils import Json, dump_json
+from warrener.messages.control import RunCompletion
+
+if TYPE_CHECKING:
+    from warrener.workflow.builder import Workflow
+
+RunHandle = TypeVar("RunHandle")
+"""The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""
+
+
+class HasRunId(Protocol):
+    """An object with a run ID, such as the `Run` that a submission returns."""
+
+    id: str
+
+
+class RunApi(Endpoints, ABC, Generic[RunHandle]):
+    """The client methods for runs and their tasks."""
+
+    async def submit(
+        self,
+        /,
+        workflow: Workflow | Mapping[str, Json] | Path | str,
+        params: Mapping[str, Json] | None = None,
+        *,
+        key: str | None = None,
+        owner: str | None = None,
+        priority: int | None = None,
+        logical_time: datetime | None = None,
+        tags: Sequence[str] = (),
+        note: str = "",
+        rescue: Mapping[str, Json] | None = None,
+        **extra: Any,
+    ) -> RunHandle:
+        """Submit one run of a workflow, and return when the run is committed.
+
+        If the gateway is overloaded, this method waits and retries.
+
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            params: The values of the workflow's parameters.
+            key: An idempotency key. Submitting again with the same owner and key returns the same run.
+            owner: The owner of the run. The default is the current user's name.
+            priority: A priority from 0 to 9, where 9 starts first. It overrides the priority of every task.
+            logical_time: The point in time that the run is about, such as the day whose data it processes.
+            tags: Tags by which `list_runs` can find the run.
+            note: A free-text note for users.
+            rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
+            **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `not_before` and `expires`.
+
+        Returns:
+            A handle for the run.
+
+        Raises:
+            InvalidWorkflowError: If the workflow or an argument is invalid.
+            GatewayUnavailableError: If the gateway is unreachable.
+            OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
+        """
+        run_request = build_run_request(
+            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **extra
+        )
+        return self._create_handle(
+            await self._submit_run(serialize_definition(workflow), owner or self._owner, run_request)
+        )
+
+    async def submit_many(
+        self,
+        workflow: Workflow | Mapping[str, Json] | Path | str,
+        runs: Sequence[RunRequest | Mapping[str, Any]],
+        *,
+        owner: str | None = None,
+    ) -> list[RunHandle]:
+        """Submit several runs of one workflow in one transaction, so that either all or none are accepted.
+
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            runs: One `RunRequest` per run, or a mapping of its fields such as `{"params": {"day": 1}, "key": "day-1"}`.
+            owner: The owner of the runs. The default is the current user's name.
+
+        Returns:
+            A handle for each run, in the order of `runs`.
+
+        Raises:
+            InvalidWorkflowError: If the workflow or one of the runs is invalid.
+        """
+        response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
+        return [self._create_handle(run) for run in response.runs]
+
+    async def get_run(self, run: str) -> RunHandle:
+        """Return a handle for an existing run, given its ID, a unique prefix of its ID, or `last`.
+
+        Raises:
+            NotFoundError: If no run matches.
+            ConflictError: If several runs match the prefix.
+        """
+        found = await self.get_status(run, max_tasks=0)
+        return self._create_handle(SubmittedRun(id=found.id, key=found.key, new=False))
+
+    async def list_runs(
+        self,
+        *,
+        state: Sequence[str] = (),
+        owner: str | None = None,
+        workflow: str | None = None,
+        tags: Sequence[str] = (),
+        params: Mapping[str, Json] | None = None,
+        outputs: Mapping[str, Json] | None = None,
+        before: str | None = None,
+        limit: int = 50,
+    ) -> RunPage:
+        """Return a page of runs, newest first.
+
+        A search by tags, parameters or outputs scans only a few thousand runs per page. A page can therefore be empty
+        although more matches follow, so continue until its `next` is `None`.
+
+        Args:
+            state: The run states to list. The default is all states.
+            owner: List only the runs of this owner.
+            workflow: List only the runs of the workflow with this name.
+            tags: List only runs that have all of these tags.
+            params: List only runs that were given all of these parameter values.
+            outputs: List only runs whose tasks' outputs contain all of these values.
+            before: The `next` value of the previous page.
+            limit: The maximum number of runs.
+        """
+        return await self._get(
+            RunPage,
+            "/runs",
+            state=as_list(state),
+            owner=owner,
+            workflow=workflow,
+            tag=as_list(tags),
+            param=_format_pairs(params),
+            output=_format_pairs(outputs),
+            before=before,
+            limit=limit,
+        )
+
+    async def get_status(
+        self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None
+    ) -> RunDetailView:
+        """Return the current state of a run and its tasks.
+
+        Args:
+            run: The ID of the run.
+            wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
+            etag: The `etag` value of an earlier response.
+            max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
+        """
+        query = {"wait_s": wait_s or None, "etag": etag or None, "max_tasks": max_tasks}
+        request = HttpRequest("GET", build_path("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
+        return await self._send(RunDetailView, request)
+
+    async def get_outputs(self, run: str) -> dict[str, Json]:
+        """Return the outputs of a run's succeeded tasks, by task name."""
+        return await self._get(dict[str, Json], build_path("runs", run, "outputs"))
+
+    async def get_rescue_file(self, run: str) -> dict[str, Json]:
+        """Return a run's rescue file, which lists its completed work. Pass it to `submit` as `rescue`.
+
+        Raises:
+            NotFoundError: If there is no such run.
+            ConflictError: If a rescue file cannot be created for the run.
+        """
+        return await self._get(dict[str, Json], build_path("runs", run, "rescue"))
+
+    async def cancel(self, run: str, *, reason: str = "") -> RunView:
+        """Request the cancellation of a run. The `reason` is shown on its cancelled tasks.
+
+        Raises:
+            ConflictError: If the run has already finished.
+        """
+        is_idempotent = run != LAST_RUN_NAME  # By the time of a retry, `last` may be another run.
+        return await self._post(
+            RunView, build_path("runs", run, "cancel"), idempotent=is_idempotent, reason=reason or None
+        )
+
+    async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCancelResult]:
+        """Cancel up to 10,000 runs in one request.
+
+        Args:
+            runs: The IDs of the runs, or the handles that `submit` returned.
+            reason: The reason to show on the cancelled tasks.
+
+        Returns:
+            One result per run. Its `problem` field is set if the run could not be cancelled.
+        """
+        names = _get_run_ids(runs)
+        body = {"runs": names, "reason": reason}
+        return await self._post(list[BulkCancelResult], "/runs/cancel", body, idempotent=LAST_RUN_NAME not in names)
+
+    async def rerun(
+        self,
+        run: str,
+        tasks: Sequence[str] = (),
+        *,
+        skip_downstream: bool = False,
+        cancel: bool = False,
+        fresh_items: bool = False,
+        workflow: Workflow | Mapping[str, Json] | Path | str | None = None,
+        reason: str = "",
+    ) -> RunCommandResponse:
+        """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
+
+        Like other run commands, this method waits briefly for the scheduler to execute the command. If the command is
+        only stored so far, the response's `pending` field explains why. In both cases, a later `wait` waits for the new
+        result of the run.
+
+        Args:
+            run: The ID of the run.
+            tasks: The names of the tasks. The default is all failed and cancelled tasks.
+            skip_downstream: Whether to rerun only these tasks, and not the tasks that depend on them.
+            cancel: Whether to cancel the current attempts of these tasks first.
+            fresh_items: Whether maps among these tasks determine their items again.
+            workflow: A corrected definition. The tasks that it changes are also run again.
+            reason: The reason to record in the run's audit log.
+
+        Raises:
+            ConflictError: If there is nothing to rerun, or the state of the run or a task does not allow it.
+        """
+        return await self._send_command(
+            "rerun",
+            run,
+            reason,
+            tasks=as_list(tasks),
+            skip_downstream=skip_downstream,
+            cancel=cancel,
+            fresh_items=fresh_items,
+            workflow=None if workflow is None else load_definition(workflow),
+        )
+
+    async def change(
+        self,
+        run: str,
+        *,
+        params: Mapping[str, Json] | None = None,
+        priority: int | None = None,
+        task: str | None = None,
+        fields: Mapping[str, Json] | None = None,
+        reason: str = "",
+    ) -> RunCommandResponse:
+        """Change a run's parameters or priority, or a task's fields. Only tasks that have not started are affected.
+
+        Args:
+            run: The ID of the run.
+            params: New values for some of the parameters.
+            priority: A new priority from 0 to 9.
+            task: The name of the task whose fields are changed.
+            fields: The task's new fields. A value of `None` removes a field.
+            reason: The reason to record in the run's audit log.
+
+        Raises:
+            InvalidWorkflowError: If the changes are invalid for this workflow.
+            ConflictError: If the run has finished.
+        """
+        return await self._send_command(
+            "change",
+            run,
+            reason,
+            params=as_dict("params", params),
+            priority=priority,
+            task=task,
+            fields=as_dict("fields", fields),
+        )
+
+    async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> RunCommandResponse:
+        """Add the tasks of a definition to a run. The new tasks may depend on the run's existing tasks.
+
+        Raises:
+            InvalidWorkflowError: If the new tasks are invalid.
+            ConflictError: If the run's state does not allow adding tasks.
+        """
+        return await self._send_command("add", run, reason, workflow=dict(workflow))
+
+    async def skip(
+        self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
+    ) -> RunCommandResponse:
+        """Skip a task that is waiting or has failed.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            succeeded: Whether the run continues as if the task had succeeded.
+            output: The task's output, if `succeeded` is true.
+            reason: The reason to record in the run's audit log.
+        """
+        return await self._send_command("skip", run, reason, task=task, succeeded=succeeded, output=output)
+
+    async def approve(
+        self, run: str, task: str, answer: Mapping[str, Json] | None = None, *, rejected: bool = False, reason: str = ""
+    ) -> RunCommandResponse:
+        """Approve or reject a task that is waiting for a person's decision.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            answer: The values of the fields that the task requests.
+            rejected: Whether to reject the task, which makes it fail.
+            reason: The reason to record in the run's audit log.
+
+        Raises:
+            InvalidWorkflowError: If `answer` does not match the requested fields.
+        """
+        return await self._send_command("approve", run, reason, task=task, rejected=rejected, answer=dict(answer or {}))
+
+    async def pause(self, run: str, *, reason: str = "") -> RunCommandResponse:
+        """Pause a run. No new tasks start, and running tasks continue."""
+        return await self._send_command("pause", run, reason)
+
+    async def resume(self, run: str, *, reason: str = "") -> RunCommandResponse:
+        """Resume a paused run."""
+        return await self._send_command("resume", run, reason)
+
+    async def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
+        """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
+
+        Runs that are no longer in the database are omitted.
+        """
+        return await self._post(list[RunCompletion], "/runs/completions", {"runs": _get_run_ids(runs)})
+
+    async def list_dependencies(self, run: str) -> list[DependencyView]:
+        """Return the dependencies between the tasks of a run."""
+        page = await self._get(DependencyPage, build_path("runs", run, "dependencies"))
+        return page.needs
+
+    async def explain_run(self, run: str) -> RunExplanationView:
+        """Return an explanation of what a run and its unfinished tasks are waiting for."""
+        return await self._get(RunExplanationView, build_path("runs", run, "explanation"))
+
+    async def list_tasks(
+        self,
+        run: str,
+        *,
+        group: str = "",
+        state: Sequence[str] = (),
+        after: int | None = None,
+        since: str | None = None,
+        limit: int = 100,
+    ) -> TaskPage:
+        """Return a page of a run's tasks, including map items.
+
+        Args:
+            run: The ID of the run.
+            group: List only the tasks of this group, or the items of this map.
+            state: The task states to list. The default is all states.
+            after: The `next` value of the previous page.
+            since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
+            limit: The maximum number of tasks.
+
+        Raises:
+            ConflictError: If `since` is no longer valid, so that all tasks must be read again.
+        """
+        path = build_path("runs", run, "tasks")
+        return await self._get(TaskPage, path, group=group, state=as_list(state), after=after, since=since, limit=limit)
+
+    async def list_groups(self, run: str) -> TaskGroupPage:
+        """Count a run's tasks by group and state. The items of a map form a group with the map's name."""
+        return await self._get(TaskGroupPage, build_path("runs", run, "groups"))
+
+    async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
+        """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""
+        return await self._get(TaskDetailView, build_path("runs", run, "tasks", task), attempt=attempt)
+
+    async def explain_task(self, run: str, task: str) -> TaskExplanationView:
+        """Return an explanation of what a task is waiting for."""
+        return await self._get(TaskExplanationView, build_path("runs", run, "tasks", task, "explanation"))
+
+    async def get_log_page(
+        self,
+        run: str,
+        task: str,
+        *,
+        stream: Literal["stdout", "stderr"] = "stdout",
+        attempt: int | None = None,
+        start: int = 0,
+    ) -> LogPage:
+        """Return a page of a task's log.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            stream: The output stream to read.
+            attempt: The number of the attempt. The default is the latest attempt.
+            start: The offset in characters at which to start.
+
+        Returns:
+            The page. While its `open` field is true, more output may follow at the offset `next`.
+        """
+        path = build_path("runs", run, "tasks", task, "logs")
+        return await self._get(LogPage, path, stream=stream, attempt=attempt, start=start)
+
+    async def get_logs(
+        self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
+    ) -> str:
+        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
+        if run == LAST_RUN_NAME:  # Read all pages from the same run, even if another is submitted meanwhile.
+            run = (await self.get_status(run, max_tasks=0)).id
+        chunks: list[str] = []
+        start = 0
+        while True:
+            page = await self.get_log_page(run, task, stream=stream, attempt=attempt, start=start)
+            if not page.chunks:
+                return "".join(chunks)
+            chunks += [chunk.text for chunk in page.chunks]
+            start = page.next
+
+    async def get_full_log_page(
+        self, run: str, task: str, *, attempt: int | None = None, start: int = 0
+    ) -> FullLogPageView:
+        """Return a page of a job's full log, which is read from the job's site.
+
+        Pass the page's `next` as `start` to get the next page, until `next` is `None`.
+
+        Raises:
+            NotFoundError: If the site has no more of the log than the database has.
+            ConflictError: If no worker at the site responds.
+        """
+        path = build_path("runs", run, "tasks", task, "logs", "full")
+        return await self._get(FullLogPageView, path, attempt=attempt, start=start)
+
+    @abstractmethod
+    def _create_handle(self, run: SubmittedRun) -> RunHandle: ...
+
+    async def _submit_run(self, definition: str, owner: str, run: RunRequest) -> SubmittedRun:
+        response = await self._send(SubmitResponse, build_raw_submission(definition, owner, [serialize_run(run)]))
+        return response.runs[0]
+
+    async def _send_command(self, action: str, run: str, reason: str, **fields: Json) -> RunCommandResponse:
+        """Send a run command. It is not idempotent, because a retry would apply the command again."""
+        body = {"name": self._owner, "reason": reason, **fields}
+        return await self._post(RunCommandResponse, build_path("runs", run, action), body, idempotent=False)
+
+
+class AsyncRun:
+    """A handle for a run that the gateway has accepted.
+
+    Attributes:
+        id: The ID of the run.
+        key: The run's idempotency key.
+        new: Whether this submission created the run. It is false if a run with the same key already existed.
+        note: A description of how the existing run differs from this submission, or a warning.
+    """
+
+    def __init__(self, client: RunApi[Any], connection: Connection, run: SubmittedRun) -> None:
+        self._client, self._connection = client, connection
+        self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
+
+    def __repr__(self) -> str:
+        return f"AsyncRun({self.id!r}, key={self.key!r})"
+
+    async def status(self) -> RunDetailView:
+        """Return the current state of the run and its tasks."""
+        return await self._client.get_status(self.id)
+
+    async def watch(self) -> AsyncIterator[RunDetailView]:
+        """Yield the run's current state, and then its state after each change, until it has finished."""
+        detail = await self.status()
+        yield detail
+        while not detail.is_finished:
+            newer = await self._client.get_status(self.id, wait_s=LONG_POLL_S, etag=detail.etag)
+            if newer.etag != detail.etag:
+                yield newer
+            detail = newer
+
+    async def wait(self, timeout: timedelta | float | None = None) -> RunDetailView:  # noqa: ASYNC109
+        """Wait until the run has finished, and return its final state.
+
+        This method keeps waiting if the gateway is temporarily unavailable.
+
+        Args:
+            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
+
+        Raises:
+            TimeoutError: If the run has not finished in time. The run is not cancelled.
+        """
+        deadline_s = _compute_deadline(timeout)
+        etag = ""
+        while True:
+            remaining_s = deadline_s - time.monotonic()
+            wait_s = round(max(0.0, min(LONG_POLL_S, remaining_s)), 3)
+            try:
+                detail = await self._client.get_status(self.id, wait_s=wait_s if etag else 0, etag=etag)
+            except UnavailableError:
+                if remaining_s <= 0:
+                    raise
+                await self._connection.sleep(min(1.0, remaining_s))
+                continue
+            if detail.is_finished:
+                return detail
+            if remaining_s <= 0:
+                raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
+            etag = detail.etag
+
+    async def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:  # noqa: ASYNC109
+        """Wait until the run has finished, and return the outputs of its tasks by name.
+
+        Args:
+            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
+
+        Raises:
+            TaskFailedError: If the run failed or was cancelled.
+            TimeoutError: If the run has not finished in time. The run is not cancelled.
+        """
+        detail = await self.wait(timeout)
+        failure = build_run_error(detail)
+        if failure is not None:
+            raise failure
+        return await self.outputs()
+
+    async def outputs(self) -> dict[str, Json]:
+        """Return the outputs of the run's succeeded tasks, by task name."""
+        return await self._client.get_outputs(self.id)
+
+    async def logs(
+        self, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
+    ) -> str:
+        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
+        return await self._client.get_logs(self.id, task, stream=stream, attempt=attempt)
+
+    async def cancel(self) -> RunView:
+        """Request the cancellation of the run.
+
+        Raises:
+            ConflictError: If the run has already finished.
+        """
+        return await self._client.cancel(self.id)
+
+    async def rerun(self) -> RunCommandResponse:
+        """Run the failed and cancelled tasks of the run again."""
+        return await self._client.rerun(self.id)
+
+    async def explain(self) -> RunExplanationView:
+        """Return an explanation of what the run and its unfinished tasks are waiting for."""
+        return await self._client.explain_run(self.id)
+
+
+def _compute_deadline(timeout: timedelta | float | None) -> float:
+    """Return the time on the monotonic clock at which a timeout expires, or infinity if there is no timeout."""
+    if timeout is None:
+        return math.inf
+    return time.monotonic() + (timeout.total_seconds() if isinstance(timeout, timedelta) else timeout)
+
+
+def _get_run_ids(runs: Sequence[str | HasRunId]) -> list[str]:
+    return [run if isinstance(run, str) else run.id for run in runs]
+
+
+def _format_pairs(values: Mapping[str, Json] | None) -> list[str]:
+    return [f"{name}={value if isinstance(value, str) else dump_json(value)}" for name, value in (values or {}).items()]
