@@ -15,7 +15,8 @@ import asyncpg
 
 from warrener.core.ids import RunId, RunKey, choose_shard, new_run_id
 from warrener.core.run_states import RunState
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunRow
 from warrener.db.tables import tasks, to_microseconds
 
@@ -62,7 +63,7 @@ def _copy_run(model: RunRow, key: str, shards: int, now: datetime, rng: Random) 
 
 
 def _make_run_insert(runs: Sequence[RunRow]) -> Callable[[Transaction], None]:
-    return lambda tx: tx.write(ChangeSet(new_runs=runs))
+    return lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs)))
 
 
 def _get_ready_columns(now: datetime) -> dict[str, str]:

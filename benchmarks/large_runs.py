@@ -7,6 +7,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import dataclass
+from operator import methodcaller
 from random import Random
 from typing import Any
 
@@ -16,7 +17,7 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import RunSubmission
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -85,7 +86,7 @@ async def _run_operations(
     run = build_run_row(
         "bench", definition, RunSubmission(key=name), now=now, shards=installation.settings.shards, rng=Random()
     )
-    changes = ChangeSet(definitions=[build_definition_row(definition, now)], new_runs=[run])
+    changes = ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, now)], new=[run]))
     started_s = time.monotonic()
     await installation.store.transact(lambda tx: tx.write(changes))
     await _wait_for_state(
@@ -101,7 +102,7 @@ async def _run_operations(
     for action, run_states, is_done in steps:
         started_s = time.monotonic()
         command = NewRunCommand(run.id, action, await installation.store.now())
-        await installation.store.transact(lambda tx, command=command: tx.write(ChangeSet(forwarded_commands=[command])))  # type: ignore[misc]
+        await installation.store.transact(methodcaller("write", ChangeSet(commands=CommandChanges(new=[command]))))
         await _wait_for_state(installation, run.id, run_states, is_done)
         yield action, started_s, time.monotonic()
 

@@ -14,7 +14,7 @@ from tests.support.load.bulk_deploy import deploy_workflows
 from tests.support.waiting import wait_until
 from warrener.core.field_types import MAX_DATETIME
 from warrener.db import tables
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.schedules import DeploymentRow, build_schedule_name, get_schedule_shard
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
@@ -83,7 +83,7 @@ async def _write_dailies(
     due_at = {one: load_schedule(rule).get_due_time(one, logical) for one in names}
 
     def write(some: list[str], tx: Any) -> None:
-        tx.write(ChangeSet(definitions=[build_definition_row(definition, now)]))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, now)])))
         versions = [DeploymentRow(one, 1, definition.digest, rule, now, "clock", "", now)._asdict() for one in some]
         same = {"version": 1, "pause_reason": "", "cursor": now, "next_at": logical, "waiting": 0, "is_lagging": False}
         rows = [

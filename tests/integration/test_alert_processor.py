@@ -24,7 +24,7 @@ from warrener.broker.topology import ALERTS_QUEUE
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.db.store import SqlStore, open_store
 from warrener.membership.base import Member, MemberStatus

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 from warrener.config.settings import Settings
 from warrener.core.ids import RunId, new_run_id
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveWriter
@@ -38,7 +38,7 @@ async def archive_runs(settings: Settings) -> list[RunId]:
         )
         for n in range(2)
     ]  # fmt: skip
-    await store.apply(lambda _: (None, ChangeSet(definitions=[definition], new_runs=runs)))
+    await store.apply(lambda _: (None, ChangeSet(runs=RunChanges(definitions=[definition], new=runs))))
     before = NOW + timedelta(days=9)
     rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, before, 500))
     ArchiveWriter(settings.archive_dir, "one").append(rows)

@@ -14,7 +14,8 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 from warrener.core.ids import RunId, new_run_id
 from warrener.db.backup import restore_store
-from warrener.db.base import ChangeSet, Installation
+from warrener.db.base import Installation
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.store import open_store
@@ -40,7 +41,7 @@ async def accept(settings: Settings, key: str) -> RunId:
     store = open_store(settings.store_url)
     await store.migrate(shards=4)
     run = RunRow(new_run_id(NOW, 1, RNG), 1, "me", key, "w", "d", "{}", None, None, "accepted", NOW)
-    await store.apply(lambda _: (None, ChangeSet(new_runs=[run])))
+    await store.apply(lambda _: (None, ChangeSet(runs=RunChanges(new=[run]))))
     await store.close()
     return run.id
 

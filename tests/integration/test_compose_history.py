@@ -14,7 +14,7 @@ from tests.support.history.checker import check_history
 from tests.support.history.log import HistoryLog, append_entry
 from tests.support.servers.postgresql import PostgreSQLServer
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.store import open_store
 
 pytestmark = pytest.mark.postgresql
@@ -43,7 +43,11 @@ async def test_client_job_and_database_records_are_checked_together(
     tasks = [make_task_row(run.id, n, state=TaskState.SUCCEEDED, attempt=1, output="1") for n in range(2)]
     async with open_store(postgresql_url) as store:
         await store.migrate(shards=4)
-        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[run, make_run_row("another")], new_tasks=tasks)))
+        await store.transact(
+            lambda tx: tx.write(
+                ChangeSet(runs=RunChanges(new=[run, make_run_row("another")]), tasks=TaskChanges(new=tasks))
+            )
+        )
     reported = tmp_path / "told"
     append_entry(reported, "campaign", name="orchestrator", seed=1, witness="events")
     append_entry(reported, "submitted", key="k", expected=["succeeded"])

@@ -14,7 +14,8 @@ from tests.support.gateway import set_run_state
 from warrener.core.ids import RunId, new_run_id
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.rows.alerts import ProcessedAlerts
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskChange, TaskRow
@@ -66,7 +67,7 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
         for n in range(number)
     ]
     row = RunRow(run, 1, "ada", str(run), "w", "d", "{}", None, None, "running", NOW, number, number)
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row], new_tasks=rows)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[row]), tasks=TaskChanges(new=rows))))
     return run
 
 
@@ -108,7 +109,7 @@ async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) ->
     def move(tx: Transaction) -> None:
         (row,) = tx.tasks.list_by_run(run)
         row.dispatched_at = NOW + timedelta(minutes=64)
-        tx.write(ChangeSet(tasks=[TaskChange(row, row.state, row.attempt)]))
+        tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, row.state, row.attempt)])))
 
     await store.transact(move)
     assert await poll_and_store(watch, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
@@ -127,7 +128,7 @@ async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
     def move(tx: Transaction) -> None:
         (row,) = tx.tasks.list_by_run(runs[-1])
         row.dispatched_at = NOW + timedelta(minutes=70)
-        tx.write(ChangeSet(tasks=[TaskChange(row, row.state, row.attempt)]))
+        tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, row.state, row.attempt)])))
 
     await store.transact(move)
     reported = [found for n in range(3) for found in await poll_and_store(watch, store, minutes=71 + n)]
@@ -149,7 +150,7 @@ async def test_backlog_alert_repeats_periodically_and_resolves_at_half_threshold
         rows = tx.tasks.list_by_run(run)
         for row in rows[:6]:
             was, row.state = row.state, TaskState.RUNNING
-            tx.write(ChangeSet(tasks=[TaskChange(row, was, row.attempt)]))
+            tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, was, row.attempt)])))
 
     await store.transact(start)
     assert await reported(minutes=12) == [True]

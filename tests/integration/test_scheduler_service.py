@@ -31,7 +31,8 @@ from warrener.core.ids import InstanceId, RunId, RunKey, WorkerName, get_run_sha
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, CommandChanges, MessageChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
@@ -279,7 +280,7 @@ async def test_large_run_is_planned_outside_scheduler_loop(
 
     async def want(what: CommandAction) -> None:
         command = NewRunCommand(run, what, await world.store.now())
-        await world.store.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
+        await world.store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
 
     async with world.scheduler(planning_runner=world.planning_process):
         await world.submit("large", names)
@@ -585,7 +586,7 @@ async def test_large_outbox_is_sent_completely_in_batches(
         )
         for number in range(35)
     ]
-    await world.store.transact(lambda tx: tx.write(ChangeSet(outbox_messages=left)))
+    await world.store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(outgoing=left))))
     async with world.scheduler():
         sent: set[str] = set()
         async with asyncio.timeout(WITHIN_S):

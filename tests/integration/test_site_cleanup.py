@@ -18,7 +18,8 @@ from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.clock import SystemClock
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_run_id
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener.db.store import open_store
 from warrener.fs.retention import RetentionPolicy, select_removals
@@ -47,7 +48,7 @@ async def store_with_runs(url: str, states: dict[str, timedelta | None]) -> tupl
         for n, (state, ago) in enumerate(states.items())
     ]  # fmt: skip
     definition = DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)
-    await store.apply(lambda _: (None, ChangeSet(definitions=[definition], new_runs=runs)))
+    await store.apply(lambda _: (None, ChangeSet(runs=RunChanges(definitions=[definition], new=runs))))
     return store, [run.id for run in runs]
 
 

@@ -17,7 +17,8 @@ from tests.support.event_loop import InlineExecutorLoop
 from tests.support.scheduler_harness import SchedulerHarness, run_sync
 from warrener.api.base import API_PREFIX
 from warrener.broker.base import Delivery
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.events.processor import EventProcessor
 from warrener.messages.base import MessageBody
 from warrener.messages.control import WakeupMessage

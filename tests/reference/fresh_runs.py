@@ -20,7 +20,8 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.events.consumer_actions import publish_event
 from warrener.events.journal import open_journal
@@ -171,7 +172,7 @@ class Execution:
 
     def _command(self, what: CommandAction, **detail: Any) -> None:
         command = NewRunCommand(self.run, what, self.cluster.now, detail=dump_json(detail) if detail else None)
-        self.cluster.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
+        self.cluster.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
         self.cluster.advance_time(1)
         self.cluster.settle(self.worker.heartbeat())
 

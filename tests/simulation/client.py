@@ -29,7 +29,8 @@ from warrener.core.errors import (
 from warrener.core.ids import RunId, RunKey, new_token
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.host_restrictions import DrainRow
 from warrener.messages.base import MessageBody, decode, encode
@@ -122,7 +123,7 @@ class SimClient:
             row = SubmissionPlanner(definition).create_run(
                 OWNER, request, now=self._now(), shards=self._shards, rng=self._rng, project="default"
             )
-            tx.write(ChangeSet(definitions=[build_definition_row(definition, self._now())], new_runs=[row]))
+            tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, self._now())], new=[row])))
             return row.id
 
         run = await self._write(add)
@@ -203,7 +204,10 @@ class SimClient:
             file = await revisions.get_rescue_file(run, self._gateway)
             body = dump_json({"workflow": workflow, "owner": OWNER, "key": name.key, "rescue": file})
             new = await validate_submission(self._gateway, TOKEN_HOLDER, body.encode())
-            changes = ChangeSet(definitions=[new.definition], new_runs=[*new.rows], forwarded_commands=[*new.commands])
+            changes = ChangeSet(
+                runs=RunChanges(definitions=[new.definition], new=[*new.rows]),
+                commands=CommandChanges(new=[*new.commands]),
+            )
             await self._write(lambda tx: tx.runs.get_by_keys([name]) or tx.write(changes))
             self._checks.record_acceptance(OWNER, name.key, new.rows[0].id)
 
@@ -219,7 +223,7 @@ class SimClient:
     async def send_command(self, run: str, action: CommandAction, detail: str | None = None) -> None:
         await self._write(
             lambda tx: tx.write(
-                ChangeSet(forwarded_commands=[NewRunCommand(RunId(run), action, self._now(), None, detail)])
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(RunId(run), action, self._now(), None, detail)]))
             )
         )
 

@@ -8,7 +8,8 @@ from random import Random
 from tests.simulation.loop import START_S
 from tests.simulation.store import START_TIME, SimDatabase
 from warrener.core.timezones import format_timestamp
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import BackfillRow, DeploymentRow, get_schedule_shard
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -60,7 +61,12 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
     version = DeploymentRow(_NAME, 1, definition.digest, serialize_schedule(top), _START, "tester", "tester", _START)
     if not tx.schedules.load([_NAME]):
         shard = get_schedule_shard(_NAME, shards)
-        tx.write(ChangeSet(definitions=[build_definition_row(definition, _START)], schedule_refreshes=[(shard, _NAME)]))
+        tx.write(
+            ChangeSet(
+                runs=RunChanges(definitions=[build_definition_row(definition, _START)]),
+                schedules=ScheduleChanges(refreshes=[(shard, _NAME)]),
+            )
+        )
         tx.schedules.deploy(version, shard)
         span = _START, _START + 2 * _STEP
         tx.schedules.add_backfill(

@@ -15,7 +15,8 @@ from tests.simulation.loop import CURRENT_PROCESS
 from tests.simulation.trace import Trace
 from tests.support.scheduler_harness import migrated_engine
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import ChangeSet, Installation, Transaction
+from warrener.db.base import Installation, Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.driver import PendingWrite
 from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore

@@ -14,7 +14,8 @@ from warrener.core.errors import FailureCause, FencedError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.json_utils import dump_json
 from warrener.core.kinds import TaskKind
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.limits import LimitRow
@@ -170,7 +171,7 @@ class ClusterHarness:
 
     def send_command(self, run: RunId, action: Any, **detail: Any) -> None:
         wanted = [NewRunCommand(run, action, self.first_scheduler.now, detail=dump_json(detail) if detail else None)]
-        self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=wanted)))
+        self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=wanted))))
 
     def list_starts(self, run: RunId) -> list[StartedAttempt]:
         return [one for one in self.starts if one.dispatch.run == run]

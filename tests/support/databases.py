@@ -18,7 +18,8 @@ from tests.support.scheduler_harness import memory_engine
 from warrener.core.ids import RunId, new_run_id
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.sqlite import InlineSqliteDriver
@@ -72,4 +73,4 @@ def make_task_row(run: RunId, n: int = 0, **more: Any) -> TaskRow:
 
 
 async def insert_tasks(store: Store, *rows: TaskRow, needs: Any = ()) -> None:
-    await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=rows, needs=needs)))
+    await store.transact(lambda tx: tx.write(ChangeSet(tasks=TaskChanges(new=rows, new_needs=needs))))

@@ -18,7 +18,7 @@ from warrener.client.sync_client import Client, _Api, _get_result
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.json_utils import dump_json
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.events.processor import EventProcessor
@@ -148,9 +148,9 @@ class EventsHarness(SchedulesHarness):
         self.transact(
             lambda tx: tx.write(
                 ChangeSet(
-                    forwarded_commands=[
-                        NewRunCommand(run, action, self.now, detail=dump_json(detail) if detail else None)
-                    ]
+                    commands=CommandChanges(
+                        new=[NewRunCommand(run, action, self.now, detail=dump_json(detail) if detail else None)]
+                    )
                 )
             )
         )

@@ -16,7 +16,8 @@ from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunRow
 from warrener_services.gateway.__main__ import run
 
@@ -67,6 +68,6 @@ async def set_run_state(store: Store, run_id: str, state: str) -> None:
         row = tx.runs.find_by_prefix(run_id)[0]
         row.state = state
         row.finished_at = datetime.now(UTC) if state in FINAL_RUN_STATES else None
-        tx.write(ChangeSet(runs=[row]))
+        tx.write(ChangeSet(runs=RunChanges(updated=[row])))
 
     await store.transact(write)

@@ -26,7 +26,8 @@ from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.json_utils import dump_json
 from warrener.core.kinds import TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -557,8 +558,8 @@ def insert_run(
     run.paused_at = harness.now if paused else None
 
     def insert(tx: Transaction) -> None:
-        tx.write(ChangeSet(definitions=[build_definition_row(definition, harness.now)]))
-        tx.write(ChangeSet(new_runs=[run]))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, harness.now)])))
+        tx.write(ChangeSet(runs=RunChanges(new=[run])))
 
     harness.transact(insert)
     return run.id

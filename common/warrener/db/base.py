@@ -19,98 +19,30 @@ name in `warrener.db.queries` with the SQL.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Protocol, TypeVar
 
-from warrener.broker.base import Message
 from warrener.core.closeable import AsyncCloseable
-from warrener.core.ids import InstanceId, RunId
+from warrener.core.ids import RunId
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
-from warrener.db.rows.commands import AuditEntry, CommandQueries, NewRunCommand
+from warrener.db.rows.commands import CommandQueries
 from warrener.db.rows.configuration import ConfigFileQueries, SettingQueries
-from warrener.db.rows.diagnostics import DeadLetterRow, DiagnosticQueries, LogChunkRow, MessageQueries, StaleReportRow
-from warrener.db.rows.events import EventQueries, InboxItemRow, WakeupRow
-from warrener.db.rows.host_restrictions import HostRestrictionQueries, WorkerCrashRow
-from warrener.db.rows.limits import LimitHoldRow, LimitQueries, RetainedLimitRow, ShareUsageRow
-from warrener.db.rows.maps import MapItemsRow, MapQueries, MapRow
+from warrener.db.rows.diagnostics import DiagnosticQueries, MessageQueries
+from warrener.db.rows.events import EventQueries
+from warrener.db.rows.host_restrictions import HostRestrictionQueries
+from warrener.db.rows.limits import LimitQueries
+from warrener.db.rows.maps import MapQueries
 from warrener.db.rows.retention import RetentionQueries
-from warrener.db.rows.runs import AnnotationRow, CodePackageQueries, DefinitionRow, RunQueries, RunRow
-from warrener.db.rows.schedules import BackfillRow, OccurrenceQueries, OccurrenceRow, ScheduleQueries, ScheduleRow
+from warrener.db.rows.runs import CodePackageQueries, RunQueries
+from warrener.db.rows.schedules import OccurrenceQueries, ScheduleQueries
 from warrener.db.rows.shards import SchedulerQueries, ShardQueries
-from warrener.db.rows.tasks import (
-    AttemptRow,
-    DependencyEdge,
-    RunTimeQueries,
-    TaskChange,
-    TaskQueries,
-    TaskRow,
-    UsageRow,
-)
+from warrener.db.rows.tasks import RunTimeQueries, TaskQueries
 from warrener.db.rows.workers import WorkerQueries
-from warrener.scheduling.alerts import Alert
-from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 T = TypeVar("T")
-
-
-@dataclass(slots=True)
-class ChangeSet:
-    """The database changes produced by one unit of a scheduler's work. They are written atomically.
-
-    A scheduler tick fills the lists as it runs. `epochs` must contain the epoch of every shard that is written to,
-    except by inserting runs. The write fails unless these epochs are still current at the commit.
-    """
-
-    epochs: Mapping[int, int] = field(default_factory=dict)
-    definitions: Sequence[DefinitionRow] = ()
-    new_runs: Sequence[RunRow] = ()
-    new_tasks: Sequence[TaskRow] = ()
-    needs: list[DependencyEdge] = field(default_factory=list)
-    revised_needs: list[DependencyEdge] = field(default_factory=list)  # Added or changed by a revision.
-    removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # Dependencies that a revision removed.
-    new_items: list[MapItemsRow] = field(default_factory=list)  # Replaces existing chunks.
-    # Chunks that a map's new item list lacks.
-    removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)
-    new_maps: Sequence[MapRow] = ()  # New or restarted maps.
-    maps: Sequence[MapRow] = ()  # Updates their counts and whether they are open.
-    runs: Sequence[RunRow] = ()  # Updates their state, counts, site and end time.
-    tasks: Sequence[TaskChange] = ()
-    attempts: list[AttemptRow] = field(default_factory=list)
-    usage: Sequence[UsageRow] = ()  # Replaces an attempt's earlier usage.
-    annotations: list[AnnotationRow] = field(default_factory=list)  # Tags and notes of new runs.
-    outbox_messages: Sequence[tuple[int, Message]] = ()  # Messages to add to the outbox, each with its shard.
-    sent_message_ids: Sequence[str] = ()  # Confirmed messages to remove from the outbox.
-    handled_messages: list[tuple[str, datetime]] = field(default_factory=list)  # Message IDs to add to the inbox.
-    forwarded_commands: list[NewRunCommand] = field(default_factory=list)  # Commands for other shard leaders.
-    done_commands: list[int] = field(default_factory=list)  # IDs of commands that were executed.
-    deferred_commands: Sequence[tuple[int, bool]] = ()  # Command IDs, each with its new `deferred` flag.
-    audit_entries: list[AuditEntry] = field(default_factory=list)  # The results of executed commands.
-    logs: Sequence[LogChunkRow] = ()
-    stale_reports: list[StaleReportRow] = field(default_factory=list)
-    dead_letters: list[DeadLetterRow] = field(default_factory=list)
-    alerts: list[tuple[Alert, datetime]] = field(default_factory=list)  # Raised or resolved, with the time.
-    worker_crashes: list[WorkerCrashRow] = field(default_factory=list)
-    revived_workers: list[InstanceId] = field(default_factory=list)
-    """Worker instances that were presumed dead but have responded again. Their crash records are deleted."""
-    cleared_crash_counts: list[RunId] = field(default_factory=list)
-    """Runs that a user is retrying. The crash records of their tasks are deleted."""
-    quarantines: Sequence[HostQuarantine] = ()  # New or updated host quarantines.
-    cleared_quarantines: Sequence[str] = ()  # Hosts whose quarantine record is deleted.
-    retained_limits: list[RetainedLimitRow] = field(default_factory=list)
-    # Retained limits to release. None of them is also in `retained_limits`.
-    released_limits: list[tuple[RunId, int, str]] = field(default_factory=list)
-    expired_holds: Sequence[LimitHoldRow] = ()  # Deleted unless they were renewed in the meantime.
-    share_usage: Sequence[ShareUsageRow] = ()
-    schedules: list[ScheduleRow] = field(default_factory=list)  # Updates their progress.
-    backfills: list[BackfillRow] = field(default_factory=list)  # Updates their progress.
-    occurrences: list[OccurrenceRow] = field(default_factory=list)  # New rows, or updates of waiting ones.
-    schedule_refreshes: Sequence[tuple[int, str]] = ()  # Schedules that their leaders must reload, with shards.
-    done_refreshes: list[int] = field(default_factory=list)  # IDs of processed schedule refreshes.
-    inbox_items: list[InboxItemRow] = field(default_factory=list)
-    wakeups: list[WakeupRow] = field(default_factory=list)
-    done_wakeups: list[int] = field(default_factory=list)  # IDs of processed wakeups.
 
 
 class Transaction(Protocol):

@@ -32,7 +32,7 @@ from sqlalchemy.types import TypeEngine
 from warrener.broker.base import Message
 from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT, get_run_shard
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskChange
@@ -104,77 +104,9 @@ Columns = list[Sequence[Any]]
 _DIVISION_BY_ZERO = "22012"
 _DIALECT = postgresql.dialect()  # type: ignore[no-untyped-call]
 
-_RUN_COLUMNS = tuple(field.name for field in fields(RunRow) if field.init)
-_TASK_COLUMNS = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
-_RUN_RULE_COLUMNS = ("final_task_count", "on_failure", "outcome", "blocked", "cancelled_by_operator", "stale_outputs")
-_SUBMISSION_COLUMNS = ("task_class", "retry_class", "when_full", "notify")
-_CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin", "origin_max", "origin_workflow")
-_TIMER_COLUMNS = ("deadline_base_at", "not_before", "expires_at")
-_ADMISSION_COLUMNS = ("waits_for", "queue_priority", "previous_state", "previous_finished_at", "rerun_pending")
-_SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
-_BACKFILL_COLUMNS = ("id", "cursor", "started", "existing", "refused", "finished_at")
-_RUN_CHANGES = (
-    "state",
-    "tasks",
-    "unfinished",
-    "failed",
-    "cancelled",
-    "site",
-    "finished_at",
-    "paused_at",
-    *_RUN_RULE_COLUMNS,
-    *_TIMER_COLUMNS,
-    *_ADMISSION_COLUMNS,
-    *_CONCURRENCY_COLUMNS,
-)
-_TASK_CHANGES = (
-    "state",
-    "unmet_needs",
-    "level",
-    "ready_at",
-    "due_at",
-    "attempt",
-    "tries",
-    "worker",
-    "instance_id",
-    "dispatched_at",
-    "started_at",
-    "finished_at",
-    "cause",
-    "message",
-    "exit_code",
-    "output",
-    "join_verdicts",
-    "excused",
-    "queued_at",
-    "first_attempt",
-    "requeues",
-    "flags",
-    "base_urgency",
-)
 
-
-_WORKER_COLUMNS = ("worker", "instance_id")
-_RESULT_COLUMNS = ("started_at", "finished_at", "output")
-_FAILURE_COLUMNS = ("cause", "message", "exit_code")
-_BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
-_FLAG_COLUMNS = ("flags", "base_urgency")
-_MAP_CHANGES = ("size", "created", "ended", "failed", "is_open")
-_SPEC_COLUMNS = (
-    "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
-)  # fmt: skip
-"""Columns that are written only when a task's spec or its whole definition has changed."""
-_REVISION_COLUMNS = ("digest", "params", "priority", "groups")
-"""Columns that are written only when a run has been revised."""
-_COALESCED_COLUMNS = frozenset({"scheduling_key", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
 _COLUMN_DEFAULTS = {"project": DEFAULT_PROJECT, "flags": 0}
 """The defaults of the sparse columns that cannot be NULL."""
-_TASK_ATTRIBUTES = {
-    "policy": "policy.text",
-    "groups": "policy.groups_text",
-    "base_urgency": "base_urgency_text",
-}
-"""The attributes of `TaskRow` that hold the stored form of a column, where their names differ."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)  # Instances are hashed by identity, for use as cache keys.
@@ -182,7 +114,7 @@ class _TableEdit:
     """Describes how one field of `ChangeSet` is written to its table.
 
     Attributes:
-        field: The name of the `ChangeSet` field.
+        field: The path of the field in a `ChangeSet`, such as `runs.new`.
         operation: The kind of statement.
         table: The table to change.
         columns: The columns for which each row has a value.
@@ -215,9 +147,9 @@ class _TableEdit:
         """Return an assignment of the SQL expression `number` to the change number column, if the table has one."""
         return {"changed": number} if self.table is tasks else {}
 
-    def extract_columns(self, changes: ChangeSet) -> Columns:
+    def extract_columns(self, rows: Iterable[Any]) -> Columns:
         """Return the rows as one sequence of database values per column, or an empty list if there are no rows."""
-        columns: Columns = list(zip(*map(self.values, getattr(changes, self.field)), strict=True))
+        columns: Columns = list(zip(*map(self.values, rows), strict=True))
         if columns:
             for index, convert in _find_converters(self.table, self.columns):
                 columns[index] = [None if value is None else convert(value) for value in columns[index]]
@@ -228,14 +160,129 @@ def _is_all_default(column: Sequence[Any], name: str) -> bool:
     return column.count(_COLUMN_DEFAULTS.get(name)) == len(column)
 
 
-def _build_outbox_values(entry: tuple[int, Message]) -> tuple[Any, ...]:
-    shard, message = entry
-    return (
-        message.message_id, shard, message.exchange, message.routing_key, message.kind, message.body, message.priority,
-        message.mandatory, message.correlation_id, json.dumps(dict(message.headers)),
-    )  # fmt: skip
+def _build_insert_edit(
+    field: str, table: Table, values: Callable[[Any], tuple[Any, ...]] | None = None, **options: Any
+) -> _TableEdit:
+    """Return an edit that inserts all columns except an auto-incremented ID, which the database assigns."""
+    names = tuple(column.name for column in table.c if column.autoincrement is not True)
+    return _TableEdit(field, "insert", table, names, values or attrgetter(*names), **options)
 
 
+# Runs
+
+_RUN_COLUMNS = tuple(field.name for field in fields(RunRow) if field.init)
+_RUN_RULE_COLUMNS = ("final_task_count", "on_failure", "outcome", "blocked", "cancelled_by_operator", "stale_outputs")
+_SUBMISSION_COLUMNS = ("task_class", "retry_class", "when_full", "notify")
+_CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin", "origin_max", "origin_workflow")
+_TIMER_COLUMNS = ("deadline_base_at", "not_before", "expires_at")
+_ADMISSION_COLUMNS = ("waits_for", "queue_priority", "previous_state", "previous_finished_at", "rerun_pending")
+_RUN_CHANGES = (
+    "state",
+    "tasks",
+    "unfinished",
+    "failed",
+    "cancelled",
+    "site",
+    "finished_at",
+    "paused_at",
+    *_RUN_RULE_COLUMNS,
+    *_TIMER_COLUMNS,
+    *_ADMISSION_COLUMNS,
+    *_CONCURRENCY_COLUMNS,
+)
+_REVISION_COLUMNS = ("digest", "params", "priority", "groups")
+"""Columns that are written only when a run has been revised."""
+_get_run_change_values = attrgetter("id", *_RUN_CHANGES)
+_get_revision_values = attrgetter(*_REVISION_COLUMNS)
+_NO_REVISION = (None,) * len(_REVISION_COLUMNS)
+
+
+def _build_run_update(run: RunRow) -> tuple[Any, ...]:
+    return (*_get_run_change_values(run), *(_get_revision_values(run) if run.revised else _NO_REVISION))
+
+
+_RUN_EDITS = (
+    _build_insert_edit("runs.definitions", workflows, ignore_conflicts=True),
+    _TableEdit(
+        "runs.new",
+        "insert",
+        runs,
+        _RUN_COLUMNS,
+        attrgetter(*_RUN_COLUMNS),
+        sparse=(
+            ("project",),
+            ("paused_at",),
+            _RUN_RULE_COLUMNS,
+            ("groups",),
+            ("parent", "parent_n"),
+            _SUBMISSION_COLUMNS,
+            _TIMER_COLUMNS,
+            _CONCURRENCY_COLUMNS,
+            _ADMISSION_COLUMNS,
+        ),
+    ),
+    _TableEdit(
+        "runs.updated",
+        "update",
+        runs,
+        ("id", *_RUN_CHANGES, *_REVISION_COLUMNS),
+        _build_run_update,
+        guards=1,
+        sparse=(
+            ("paused_at",),
+            _RUN_RULE_COLUMNS,
+            _TIMER_COLUMNS,
+            _ADMISSION_COLUMNS,
+            _CONCURRENCY_COLUMNS,
+            _REVISION_COLUMNS,
+        ),
+    ),
+    _build_insert_edit("runs.annotations", run_annotations, tuple),
+)
+
+# Tasks
+
+_TASK_COLUMNS = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
+_TASK_CHANGES = (
+    "state",
+    "unmet_needs",
+    "level",
+    "ready_at",
+    "due_at",
+    "attempt",
+    "tries",
+    "worker",
+    "instance_id",
+    "dispatched_at",
+    "started_at",
+    "finished_at",
+    "cause",
+    "message",
+    "exit_code",
+    "output",
+    "join_verdicts",
+    "excused",
+    "queued_at",
+    "first_attempt",
+    "requeues",
+    "flags",
+    "base_urgency",
+)
+_WORKER_COLUMNS = ("worker", "instance_id")
+_RESULT_COLUMNS = ("started_at", "finished_at", "output")
+_FAILURE_COLUMNS = ("cause", "message", "exit_code")
+_BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
+_FLAG_COLUMNS = ("flags", "base_urgency")
+_SPEC_COLUMNS = (
+    "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
+)  # fmt: skip
+"""Columns that are written only when a task's spec or its whole definition has changed."""
+_TASK_ATTRIBUTES = {
+    "policy": "policy.text",
+    "groups": "policy.groups_text",
+    "base_urgency": "base_urgency_text",
+}
+"""The attributes of `TaskRow` that hold the stored form of a column, where their names differ."""
 _get_task_change_values = attrgetter(
     "row.run",
     "row.n",
@@ -263,62 +310,9 @@ def _build_task_update(change: TaskChange) -> tuple[Any, ...]:
     )
 
 
-_get_run_change_values = attrgetter("id", *_RUN_CHANGES)
-_get_revision_values = attrgetter(*_REVISION_COLUMNS)
-_NO_REVISION = (None,) * len(_REVISION_COLUMNS)
-
-
-def _build_run_update(run: RunRow) -> tuple[Any, ...]:
-    return (*_get_run_change_values(run), *(_get_revision_values(run) if run.revised else _NO_REVISION))
-
-
-def _build_dead_letter_values(row: DeadLetterRow) -> tuple[Any, ...]:
-    return (
-        row.message_id, row.reason, row.exchange, row.routing_key, row.kind, row.body, json.dumps(dict(row.headers)),
-        row.at, row.project,
-    )  # fmt: skip
-
-
-_ALERT_FIELDS = tuple(field.name for field in fields(Alert))
-_ALERT_COLUMNS = ("incident", *_ALERT_FIELDS, "at")
-_get_alert_values = attrgetter("incident", *_ALERT_FIELDS)
-
-
-def _build_alert_values(entry: tuple[Alert, datetime]) -> tuple[Any, ...]:
-    alert, at = entry
-    return (*_get_alert_values(alert), at)
-
-
-def _build_insert_edit(
-    field: str, table: Table, values: Callable[[Any], tuple[Any, ...]] | None = None, **options: Any
-) -> _TableEdit:
-    """Return an edit that inserts all columns except an auto-incremented ID, which the database assigns."""
-    names = tuple(column.name for column in table.c if column.autoincrement is not True)
-    return _TableEdit(field, "insert", table, names, values or attrgetter(*names), **options)
-
-
-_EDITS = (
-    _build_insert_edit("definitions", workflows, ignore_conflicts=True),
+_TASK_EDITS = (
     _TableEdit(
-        "new_runs",
-        "insert",
-        runs,
-        _RUN_COLUMNS,
-        attrgetter(*_RUN_COLUMNS),
-        sparse=(
-            ("project",),
-            ("paused_at",),
-            _RUN_RULE_COLUMNS,
-            ("groups",),
-            ("parent", "parent_n"),
-            _SUBMISSION_COLUMNS,
-            _TIMER_COLUMNS,
-            _CONCURRENCY_COLUMNS,
-            _ADMISSION_COLUMNS,
-        ),
-    ),
-    _TableEdit(
-        "new_tasks",
+        "tasks.new",
         "insert",
         tasks,
         _TASK_COLUMNS,
@@ -331,9 +325,9 @@ _EDITS = (
             ("parent",),
         ),
     ),
-    _build_insert_edit("needs", needs, tuple, sparse=(("condition",),)),
+    _build_insert_edit("tasks.new_needs", needs, tuple, sparse=(("condition",),)),
     _TableEdit(
-        "tasks",
+        "tasks.updated",
         "update",
         tasks,
         ("run", "n", "state", "attempt", *_TASK_CHANGES, "scheduling_key", *_SPEC_COLUMNS),
@@ -350,63 +344,145 @@ _EDITS = (
             _SPEC_COLUMNS,
         ),
     ),
-    _TableEdit(
-        "runs",
-        "update",
-        runs,
-        ("id", *_RUN_CHANGES, *_REVISION_COLUMNS),
-        _build_run_update,
-        guards=1,
-        sparse=(
-            ("paused_at",),
-            _RUN_RULE_COLUMNS,
-            _TIMER_COLUMNS,
-            _ADMISSION_COLUMNS,
-            _CONCURRENCY_COLUMNS,
-            _REVISION_COLUMNS,
-        ),
-    ),
-    _TableEdit("removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
-    _build_insert_edit("revised_needs", needs, tuple, upsert=True),
-    _TableEdit("removed_items", "delete", items, ("run", "n", "first"), tuple),
-    _build_insert_edit("new_items", items, upsert=True),
-    _build_insert_edit("new_maps", maps, upsert=True),
-    _TableEdit("maps", "update", maps, ("run", "n", *_MAP_CHANGES), attrgetter("run", "n", *_MAP_CHANGES), guards=2),
-    _build_insert_edit("attempts", attempts),
-    _build_insert_edit("usage", usage, upsert=True),
-    _build_insert_edit("annotations", run_annotations, tuple),
-    _build_insert_edit("outbox_messages", outbox, _build_outbox_values),
-    _TableEdit("sent_message_ids", "delete", outbox, ("message_id",), lambda one: (one,)),
-    _build_insert_edit("handled_messages", inbox, tuple),
-    _build_insert_edit("forwarded_commands", run_commands, lambda one: (get_run_shard(one.run), *one, None)),
-    _build_insert_edit("audit_entries", audit_entries),
-    _TableEdit("done_commands", "delete", run_commands, ("id",), lambda one: (one,)),
-    _TableEdit("deferred_commands", "update", run_commands, ("id", "deferred"), tuple, guards=1),
-    _build_insert_edit("logs", logs, upsert=True, only_if_longer="text"),
-    _build_insert_edit("stale_reports", stale_reports),
-    _build_insert_edit("dead_letters", dead_letters, _build_dead_letter_values, ignore_conflicts=True),
-    _TableEdit("alerts", "insert", alerts, _ALERT_COLUMNS, _build_alert_values),
-    _build_insert_edit("worker_crashes", worker_crashes, ignore_conflicts=True),
-    _TableEdit("revived_workers", "delete", worker_crashes, ("instance_id",), lambda one: (one,)),
-    _TableEdit("cleared_crash_counts", "delete", worker_crashes, ("run",), lambda one: (one,)),
-    _build_insert_edit("quarantines", quarantines, upsert=True),
-    _TableEdit("cleared_quarantines", "delete", quarantines, ("host",), lambda one: (one,)),
-    _build_insert_edit("retained_limits", retained_limits, tuple, upsert=True),
-    _TableEdit("released_limits", "delete", retained_limits, ("run", "n", "name"), tuple),
-    _TableEdit("expired_holds", "delete", holds, ("id", "until"), attrgetter("id", "until")),
-    _build_insert_edit("share_usage", share_usage, tuple, upsert=True),
-    _TableEdit("schedules", "update", schedules, _SCHEDULE_COLUMNS, attrgetter(*_SCHEDULE_COLUMNS), guards=1),
-    _TableEdit("backfills", "update", backfills, _BACKFILL_COLUMNS, attrgetter(*_BACKFILL_COLUMNS), guards=1),
-    _build_insert_edit("occurrences", occurrences, tuple, upsert=True),
-    _build_insert_edit("schedule_refreshes", schedule_refreshes, tuple),
-    _TableEdit("done_refreshes", "delete", schedule_refreshes, ("id",), lambda one: (one,)),
-    _build_insert_edit("inbox_items", inbox_items),
-    _build_insert_edit("wakeups", wakeups),
-    _TableEdit("done_wakeups", "delete", wakeups, ("id",), lambda one: (one,)),
+    _TableEdit("tasks.removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
+    _build_insert_edit("tasks.revised_needs", needs, tuple, upsert=True),
 )
+
+# Maps
+
+_MAP_CHANGES = ("size", "created", "ended", "failed", "is_open")
+
+_MAP_EDITS = (
+    _TableEdit("maps.removed_items", "delete", items, ("run", "n", "first"), tuple),
+    _build_insert_edit("maps.new_items", items, upsert=True),
+    _build_insert_edit("maps.new", maps, upsert=True),
+    _TableEdit(
+        "maps.updated", "update", maps, ("run", "n", *_MAP_CHANGES), attrgetter("run", "n", *_MAP_CHANGES), guards=2
+    ),
+)
+
+# Attempts
+
+
+_ATTEMPT_EDITS = (
+    _build_insert_edit("attempts.ended", attempts),
+    _build_insert_edit("attempts.usage", usage, upsert=True),
+    _build_insert_edit("attempts.logs", logs, upsert=True, only_if_longer="text"),
+    _build_insert_edit("attempts.stale_reports", stale_reports),
+)
+
+# Messages
+
+
+def _build_outbox_values(entry: tuple[int, Message]) -> tuple[Any, ...]:
+    shard, message = entry
+    return (
+        message.message_id, shard, message.exchange, message.routing_key, message.kind, message.body, message.priority,
+        message.mandatory, message.correlation_id, json.dumps(dict(message.headers)),
+    )  # fmt: skip
+
+
+def _build_dead_letter_values(row: DeadLetterRow) -> tuple[Any, ...]:
+    return (
+        row.message_id, row.reason, row.exchange, row.routing_key, row.kind, row.body, json.dumps(dict(row.headers)),
+        row.at, row.project,
+    )  # fmt: skip
+
+
+_MESSAGE_EDITS = (
+    _build_insert_edit("messages.outgoing", outbox, _build_outbox_values),
+    _TableEdit("messages.sent_ids", "delete", outbox, ("message_id",), lambda one: (one,)),
+    _build_insert_edit("messages.handled", inbox, tuple),
+    _build_insert_edit("messages.dead_letters", dead_letters, _build_dead_letter_values, ignore_conflicts=True),
+)
+
+# Commands
+
+
+_COMMAND_EDITS = (
+    _build_insert_edit("commands.new", run_commands, lambda one: (get_run_shard(one.run), *one, None)),
+    _build_insert_edit("commands.audit_entries", audit_entries),
+    _TableEdit("commands.done", "delete", run_commands, ("id",), lambda one: (one,)),
+    _TableEdit("commands.deferred", "update", run_commands, ("id", "deferred"), tuple, guards=1),
+)
+
+# Workers
+
+
+_WORKER_EDITS = (
+    _build_insert_edit("workers.crashes", worker_crashes, ignore_conflicts=True),
+    _TableEdit("workers.revived", "delete", worker_crashes, ("instance_id",), lambda one: (one,)),
+    _TableEdit("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda one: (one,)),
+    _build_insert_edit("workers.quarantines", quarantines, upsert=True),
+    _TableEdit("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda one: (one,)),
+)
+
+# Limits
+
+
+_LIMIT_EDITS = (
+    _build_insert_edit("limits.retained", retained_limits, tuple, upsert=True),
+    _TableEdit("limits.released", "delete", retained_limits, ("run", "n", "name"), tuple),
+    _TableEdit("limits.expired_holds", "delete", holds, ("id", "until"), attrgetter("id", "until")),
+    _build_insert_edit("limits.share_usage", share_usage, tuple, upsert=True),
+)
+
+# Schedules
+
+_SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
+_BACKFILL_COLUMNS = ("id", "cursor", "started", "existing", "refused", "finished_at")
+
+_SCHEDULE_EDITS = (
+    _TableEdit("schedules.updated", "update", schedules, _SCHEDULE_COLUMNS, attrgetter(*_SCHEDULE_COLUMNS), guards=1),
+    _TableEdit("schedules.backfills", "update", backfills, _BACKFILL_COLUMNS, attrgetter(*_BACKFILL_COLUMNS), guards=1),
+    _build_insert_edit("schedules.occurrences", occurrences, tuple, upsert=True),
+    _build_insert_edit("schedules.refreshes", schedule_refreshes, tuple),
+    _TableEdit("schedules.done_refreshes", "delete", schedule_refreshes, ("id",), lambda one: (one,)),
+)
+
+# Events
+
+
+_EVENT_EDITS = (
+    _build_insert_edit("events.inbox_items", inbox_items),
+    _build_insert_edit("events.wakeups", wakeups),
+    _TableEdit("events.done_wakeups", "delete", wakeups, ("id",), lambda one: (one,)),
+)
+
+# Alerts
+
+_ALERT_FIELDS = tuple(field.name for field in fields(Alert))
+_ALERT_COLUMNS = ("incident", *_ALERT_FIELDS, "at")
+_get_alert_values = attrgetter("incident", *_ALERT_FIELDS)
+
+
+def _build_alert_values(entry: tuple[Alert, datetime]) -> tuple[Any, ...]:
+    alert, at = entry
+    return (*_get_alert_values(alert), at)
+
+
+_ALERT_EDITS = (_TableEdit("alerts", "insert", alerts, _ALERT_COLUMNS, _build_alert_values),)
+
+# All changes
+
+_EDITS = (
+    *_RUN_EDITS,
+    *_TASK_EDITS,
+    *_MAP_EDITS,
+    *_ATTEMPT_EDITS,
+    *_MESSAGE_EDITS,
+    *_COMMAND_EDITS,
+    *_WORKER_EDITS,
+    *_LIMIT_EDITS,
+    *_SCHEDULE_EDITS,
+    *_EVENT_EDITS,
+    *_ALERT_EDITS,
+)
+_COALESCED_COLUMNS = frozenset({"scheduling_key", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
+"""Columns that an update leaves unchanged if their new value is NULL."""
 TABLE_LOCK_ORDER = tuple(dict.fromkeys(["shards", *(part.table.name for part in _EDITS)]))
 """The order in which a scheduler locks tables. Any process that locks several tables must use the same order."""
-_GUARDED_FIELD = "tasks"
+_GUARDED_FIELD = "tasks.updated"
 
 
 @lru_cache
@@ -421,10 +497,13 @@ def _find_converters(table: Table, columns: tuple[str, ...]) -> list[tuple[int, 
     return converters
 
 
+_get_edit_rows = attrgetter(*(edit.field for edit in _EDITS))
+
+
 def _iter_nonempty_edits(changes: ChangeSet) -> Iterator[tuple[_TableEdit, Columns]]:
-    for edit in _EDITS:
-        if getattr(changes, edit.field):
-            yield edit, edit.extract_columns(changes)
+    for edit, rows in zip(_EDITS, _get_edit_rows(changes), strict=True):
+        if rows:
+            yield edit, edit.extract_columns(rows)
 
 
 # PostgreSQL
@@ -504,10 +583,10 @@ def _build_postgresql_statement(edits: tuple[tuple[_TableEdit, frozenset[str]], 
             _format_array_parameter(index, edit.table.c[name].type) for index, name in enumerate(given, start=number)
         ]
         expressions.append(
-            f"{edit.field}_ AS ({_STATEMENT_BUILDERS[edit.operation](edit, given, ', '.join(arrays))} RETURNING 1)"
+            f'"{edit.field}" AS ({_STATEMENT_BUILDERS[edit.operation](edit, given, ", ".join(arrays))} RETURNING 1)'
         )
         if edit.field == _GUARDED_FIELD:
-            checks.append(f"(SELECT count(*) FROM {edit.field}_) = cardinality({arrays[0]})")
+            checks.append(f'(SELECT count(*) FROM "{edit.field}") = cardinality({arrays[0]})')
         number += len(given)
     return f"WITH {', '.join(expressions)} SELECT 1 / ({' AND '.join(checks) or 'true'})::int"
 
@@ -595,9 +674,9 @@ def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
         if edit.operation == "update":
             columns = [*columns[edit.guards :], *columns[: edit.guards]]  # noqa: PLW2901 - SET precedes WHERE
         written = connection.exec_driver_sql(_build_sqlite_statement(edit), list(zip(*columns, strict=True)))
-        if edit.field == _GUARDED_FIELD and written.rowcount != len(changes.tasks):
-            missed = len(changes.tasks) - written.rowcount
-            raise FencedError(f"{missed} of {len(changes.tasks)} tasks were changed by another process")
+        if edit.field == _GUARDED_FIELD and written.rowcount != len(changes.tasks.updated):
+            missed = len(changes.tasks.updated) - written.rowcount
+            raise FencedError(f"{missed} of {len(changes.tasks.updated)} tasks were changed by another process")
 
 
 @lru_cache

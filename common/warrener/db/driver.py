@@ -13,7 +13,7 @@ from typing import Literal, Protocol, Self, TypeVar
 from sqlalchemy import Connection
 
 from warrener.core.errors import DependentWriteError
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet
 
 
 class PendingWrite:

@@ -33,7 +33,8 @@ from warrener.core.errors import (
     explain_connection_error,
 )
 from warrener.db import migrations
-from warrener.db.base import ChangeSet, Installation, RestorePoint, Transaction
+from warrener.db.base import Installation, RestorePoint, Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.driver import DatabaseDriver, PendingWrite, T, TransactionMode
 from warrener.db.postgresql import PostgresqlDriver
 from warrener.db.sqlite import SqliteDriver, raise_if_corrupt

@@ -6,8 +6,9 @@ from typing import cast
 
 from sqlalchemy import Connection
 
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
 from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
+from warrener.db.changes import ChangeSet
 from warrener.db.queries.alerts import (
     SqlAlertQueries,
     SqlEmailAddressQueries,
@@ -78,7 +79,7 @@ class SqlTransaction:
         if self._connection.dialect.name == "postgresql":
             write_to_postgresql(self._connection, changes)
         else:
-            epochs_hold = bool(changes.tasks or changes.new_tasks) and increment_change_number(
+            epochs_hold = bool(changes.tasks.updated or changes.tasks.new) and increment_change_number(
                 self._connection, changes.epochs
             )
             if changes.epochs and not epochs_hold:

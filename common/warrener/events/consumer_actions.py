@@ -226,7 +226,7 @@ class ConsumerActions:
 
     def save(self) -> None:
         journal = self._journal
-        journal.changes.new_runs = [*journal.changes.new_runs, *self.runs]
+        journal.changes.runs.new = [*journal.changes.runs.new, *self.runs]
         journal.shards_to_wake.update(run.shard for run in self.runs)
         journal.rows.reads.put(*self._reads, keep_existing=True)
         if self._announced:

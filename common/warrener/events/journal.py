@@ -21,7 +21,8 @@ from typing import NamedTuple
 
 from warrener.core.cpu_limit import CpuClock, CpuLimit, stopped_cpu_clock
 from warrener.core.timezones import DAY
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.events import CacheStatsRow, DeliveryOutcome, JournalEntryRow
 from warrener.scheduling.alerts import Alert
 from warrener.workflow.spec.data import EVENT_RETENTION

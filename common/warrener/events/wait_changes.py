@@ -73,7 +73,7 @@ def _propagate_priority(journal: EventJournal, heirs: Collection[str]) -> set[st
     rows.inherited_urgencies.delete(name for name in changed if name not in new)
     rows.inherited_urgencies.put(*(new[name] for name in changed if name in new))
     for run, _, n in (name.partition("/") for name in changed):
-        journal.changes.forwarded_commands.append(
+        journal.changes.commands.new.append(
             NewRunCommand(RunId(run), "inherit_urgency", journal.now, detail=f'{{"only":{n}}}' if n else None)
         )
         journal.shards_to_wake.add(get_run_shard(RunId(run)))

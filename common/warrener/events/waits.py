@@ -111,7 +111,7 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: WaitRow, result:
         reason, message, value = WakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE, "null"
     journal.cost += _CHARACTER_COST * len(value)
     waits.close(wait._replace(message=message))
-    journal.changes.wakeups.append(
+    journal.changes.events.wakeups.append(
         WakeupRow(0, get_run_shard(wait.run), wait.run, wait.n, wait.ticket, reason, message, value)
     )
     journal.shards_to_wake.add(get_run_shard(wait.run))

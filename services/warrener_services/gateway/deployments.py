@@ -34,7 +34,8 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import get_timezone
 from warrener.core.validation import find_non_json, format_name, format_problems, suggest_name
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import (
     MANUAL_ORIGIN_PREFIX,
     SCHEDULE_ORIGIN,
@@ -120,7 +121,7 @@ def load_deployed_definition(tx: Transaction, deployed: DeploymentRow) -> Json:
 
 def request_schedule_refresh(tx: Transaction, row: ScheduleRow) -> None:
     """Make the leader of the schedule's shard reload the schedule after this transaction commits."""
-    tx.write(ChangeSet(schedule_refreshes=[(row.shard, row.name)]))
+    tx.write(ChangeSet(schedules=ScheduleChanges(refreshes=[(row.shard, row.name)])))
 
 
 async def validate_scheduled_run(
@@ -343,7 +344,7 @@ async def deploy_workflow(
         if not request.dry_run:
             if problems := check_code_package(journal.tx, stored := build_definition_row(definition, now)):
                 raise InvalidWorkflowError(problems)
-            journal.tx.write(ChangeSet(definitions=[stored]))
+            journal.tx.write(ChangeSet(runs=RunChanges(definitions=[stored])))
             journal.tx.schedules.deploy(version, row.shard)
             link_workflow(journal, version, definition.definition)
             request_schedule_refresh(journal.tx, row)

@@ -16,7 +16,8 @@ from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.errors import InvalidMessageError, describe_error
 from warrener.core.ids import RunId, RunKey, get_run_shard
 from warrener.core.task_states import LEASED_STATES, TaskState
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.tasks import TaskChange, TaskRow
 from warrener.messages.base import MessageBody, decode
 from warrener.messages.control import MembershipUpdate, WakeupMessage
@@ -171,7 +172,10 @@ class SchedulerEngine:
                 late.append(TaskChange(row, row.state, row.attempt))
         if late:
             tx.write(
-                ChangeSet(epochs={change.row.shard: self.state.epochs[change.row.shard] for change in late}, tasks=late)
+                ChangeSet(
+                    epochs={change.row.shard: self.state.epochs[change.row.shard] for change in late},
+                    tasks=TaskChanges(updated=late),
+                )
             )
 
     def reset(self) -> None:
@@ -238,9 +242,7 @@ class SchedulerEngine:
         changes = tick.finalize(sent)
         posted = [message for _, message in tick.outbox.reliable]
         crash_points = (
-            [*tick.runs.crash_points, "scheduler.command-forwarded"]
-            if changes.forwarded_commands
-            else tick.runs.crash_points
+            [*tick.runs.crash_points, "scheduler.command-forwarded"] if changes.commands.new else tick.runs.crash_points
         )
         return TickEffects(
             posted,

@@ -5,7 +5,8 @@ from __future__ import annotations
 from tests.support.databases import NOW, RUN, make_run_row, make_task_row
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges, TaskChanges
 from warrener.db.rows.commands import AuditEntry, NewRunCommand
 
 SHARDS = range(16)
@@ -22,7 +23,8 @@ async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store)
     await write(
         store,
         ChangeSet(
-            new_runs=[waiting, reopening, granted, over], forwarded_commands=[NewRunCommand(granted.id, "admit", NOW)]
+            runs=RunChanges(new=[waiting, reopening, granted, over]),
+            commands=CommandChanges(new=[NewRunCommand(granted.id, "admit", NOW)]),
         ),
     )
     slots = await store.read(lambda tx: tx.schedules.list_origin_slots(["default/w"]))
@@ -36,10 +38,10 @@ async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store)
 
 async def test_restart_waiting_for_quota_is_queued_and_not_counted(store: Store) -> None:
     run, new = make_run_row("a", state=RunState.FAILED, finished_at=NOW), make_run_row("b", blocked=True)
-    await write(store, ChangeSet(new_runs=[run, new]))
+    await write(store, ChangeSet(runs=RunChanges(new=[run, new])))
     run.state, run.finished_at, run.previous_state, run.previous_finished_at = RunState.ACCEPTED, None, run.state, NOW
     run.blocked, run.waits_for, run.queue_priority = True, "quota", 7
-    await write(store, ChangeSet(runs=[run]))
+    await write(store, ChangeSet(runs=RunChanges(updated=[run])))
     assert await store.read(lambda tx: tx.runs.list_queued(SHARDS, "", 9)) == [run]
     assert await store.read(lambda tx: tx.runs.count_unfinished_by_owner()) == {new.owner: 1}
 
@@ -48,11 +50,14 @@ async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
     detail = '{"ticket":"abc"}'
     refused = AuditEntry(RUN, "rerun", NOW, detail=detail, problem="no")
     await write(
-        store, ChangeSet(forwarded_commands=[NewRunCommand(RUN, "rerun", NOW, detail=detail)], audit_entries=[refused])
+        store,
+        ChangeSet(
+            commands=CommandChanges(new=[NewRunCommand(RUN, "rerun", NOW, detail=detail)], audit_entries=[refused])
+        ),
     )
     (command,) = await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))
     for is_deferred in (True, False):
-        await write(store, ChangeSet(deferred_commands=[(command.id, is_deferred)]))
+        await write(store, ChangeSet(commands=CommandChanges(deferred=[(command.id, is_deferred)])))
         assert len(await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))) == (not is_deferred)
         (stored,), interventions = await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "abc"))
         assert (stored.deferred, interventions) == (is_deferred, [refused])
@@ -64,7 +69,9 @@ async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store
         make_task_row(RUN, 0, state=TaskState.DEFERRED, cause="awaits"),
         make_task_row(RUN, 1, state=TaskState.WAITING, unmet_needs=1),
     ]
-    await write(store, ChangeSet(new_tasks=idle))
+    await write(store, ChangeSet(tasks=TaskChanges(new=idle)))
     assert not await store.read(lambda tx: tx.runs.is_any_working([RUN]))
-    await write(store, ChangeSet(new_tasks=[make_task_row(RUN, 2, state=TaskState.DEFERRED, cause="answer")]))
+    await write(
+        store, ChangeSet(tasks=TaskChanges(new=[make_task_row(RUN, 2, state=TaskState.DEFERRED, cause="answer")]))
+    )
     assert await store.read(lambda tx: tx.runs.is_any_working([RUN]))

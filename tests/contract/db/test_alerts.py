@@ -13,7 +13,8 @@ import pytest
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import FencedError
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.rows.alerts import AlertFilter, NotificationRow, ProcessedAlerts
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
 
@@ -207,7 +208,7 @@ async def test_latest_notification_of_each_group_is_found(store: Store) -> None:
 async def add_run(store: Store, key: str, *tasks: dict[str, Any], **more: Any) -> str:
     run = make_run_row(key, state="running", tasks=len(tasks), **more)
     rows = [make_task_row(run.id, n, **task) for n, task in enumerate(tasks)]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[run], new_tasks=rows)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]), tasks=TaskChanges(new=rows))))
     return run.id
 
 

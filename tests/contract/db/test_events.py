@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from tests.support.databases import DAY, NOW, RUN, StoreFactory, make_run_row
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, CommandChanges, EventChanges, RunChanges
 from warrener.db.queries import retention
 from warrener.db.rows.commands import NewRunCommand
 from warrener.db.rows.events import (
@@ -87,20 +88,32 @@ async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(s
 async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: Store) -> None:
     inbox_items = [InboxItemRow(0, "result_computed", str(n), "x" * 400_000, NOW) for n in range(3)]
     changes = ChangeSet(
-        inbox_items=inbox_items, wakeups=[WakeupRow(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)]
+        events=EventChanges(
+            inbox_items=inbox_items, wakeups=[WakeupRow(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)]
+        )
     )
     await store.apply(lambda _: (None, changes))
-    await store.apply(lambda tx: (None, ChangeSet(done_wakeups=[one.id for one in tx.events.list_wakeups([1], 9)])))
+    await store.apply(
+        lambda tx: (
+            None,
+            ChangeSet(events=EventChanges(done_wakeups=[one.id for one in tx.events.list_wakeups([1], 9)])),
+        )
+    )
     (first, are_all), left = await store.read(lambda tx: (tx.events.list_inbox_items(9), tx.events.wakeups.find(9)))
     assert ([one.subject for one in first], are_all, [one.shard for one in left]) == (["0", "1"], False, [2])
 
 
 async def test_wakeups_and_commands_can_exclude_owners_and_workflows(store: Store) -> None:
     run = make_run_row("a")
-    await store.apply(lambda _: (None, ChangeSet(new_runs=[run])))
+    await store.apply(lambda _: (None, ChangeSet(runs=RunChanges(new=[run]))))
     wakeup = WakeupRow(0, run.shard, run.id, 0, "t", "met", "", "[]")
     await store.transact(
-        lambda tx: tx.write(ChangeSet(wakeups=[wakeup], forwarded_commands=[NewRunCommand(run.id, "cancel", NOW)]))
+        lambda tx: tx.write(
+            ChangeSet(
+                events=EventChanges(wakeups=[wakeup]),
+                commands=CommandChanges(new=[NewRunCommand(run.id, "cancel", NOW)]),
+            )
+        )
     )
     filters = [
         RunExclusion(owners=[run.owner]),
@@ -126,7 +139,7 @@ async def test_run_time_is_logical_time_or_else_acceptance_time(store: Store) ->
         make_run_row("c", logical_time=NOW + DAY),
         make_run_row("d", project="x"),
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=runs)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs))))
     found = await store.read(lambda tx: tx.events.list_runs_between("default/w", NOW - DAY, NOW + DAY, 9))
     assert [one.run for one in found] == [run.id for run in runs[:2]]
 
@@ -136,7 +149,7 @@ async def test_deleted_runs_keep_their_outcomes(store: Store, monkeypatch: pytes
     runs = [
         make_run_row(f"k{n}", state="failed", finished_at=NOW - DAY, logical_time=NOW - n * DAY) for n in range(1, 5)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=runs)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs))))
 
     def known(tx: Transaction) -> list[Sequence[TimedRun]]:
         return [

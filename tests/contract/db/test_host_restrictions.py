@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from tests.support.databases import DAY, NOW, RUN, insert_tasks, make_task_row
 from warrener.core.ids import InstanceId, WorkerName
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, WorkerChanges
 from warrener.db.rows.host_restrictions import DrainRow, WorkerCrashRow
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
@@ -24,7 +25,10 @@ async def test_drains_are_stored_until_deleted(store: Store) -> None:
 async def test_quarantine_replaces_previous_one(store: Store) -> None:
     first = [HostQuarantine(host, 1, 0, None, "why", NOW) for host in ("a", "b")]
     later = [HostQuarantine("b", 3, 1, NOW + DAY, "why not", NOW)]
-    for changes in (ChangeSet(quarantines=first), ChangeSet(quarantines=later, cleared_quarantines=["a"])):
+    for changes in (
+        ChangeSet(workers=WorkerChanges(quarantines=first)),
+        ChangeSet(workers=WorkerChanges(quarantines=later, cleared_quarantines=["a"])),
+    ):
         await store.transact(lambda tx, changes=changes: tx.write(changes))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.host_restrictions.list_quarantines()) == later
 
@@ -46,11 +50,13 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
             for death in await store.read(lambda tx: tx.host_restrictions.list_worker_crashes([1]))
         ]
 
-    assert await left(ChangeSet(worker_crashes=deaths), ChangeSet(worker_crashes=deaths[:2])) == [
+    assert await left(
+        ChangeSet(workers=WorkerChanges(crashes=deaths)), ChangeSet(workers=WorkerChanges(crashes=deaths[:2]))
+    ) == [
         (1, 1),
         (1, 2),
         (1, 3),
     ]
     assert await store.read(lambda tx: tx.host_restrictions.list_worker_crashes([2])) == []
-    assert await left(ChangeSet(revived_workers=[InstanceId("b2")])) == [(1, 1), (1, 3)]
-    assert await left(ChangeSet(cleared_crash_counts=[RUN])) == []
+    assert await left(ChangeSet(workers=WorkerChanges(revived=[InstanceId("b2")]))) == [(1, 1), (1, 3)]
+    assert await left(ChangeSet(workers=WorkerChanges(cleared_crash_counts=[RUN]))) == []

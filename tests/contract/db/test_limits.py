@@ -7,7 +7,8 @@ import asyncio
 from tests.support.databases import DAY, NOW, RUN, StoreFactory, insert_tasks, make_run_row, make_task_row
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, LimitChanges, RunChanges
 from warrener.db.rows.limits import (
     LimitedTaskCount,
     LimitHolder,
@@ -88,12 +89,14 @@ async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_f
 
 async def test_retained_limits_and_holds_are_added_and_removed(store: Store) -> None:
     stored, hold = RetainedLimitRow(RUN, 0, "tape", 2, 1, NOW), LimitHoldRow("h", "tape", 1, "anna", "", NOW, NOW + DAY)
-    await store.transact(lambda tx: tx.write(ChangeSet(retained_limits=[stored])))
+    await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(retained=[stored]))))
     await store.transact(lambda tx: tx.limits.add_hold(hold))
     assert await store.read(lambda tx: (tx.limits.list_retained([1]), tx.limits.list_retained([2]))) == ([stored], [])
-    await store.transact(lambda tx: tx.write(ChangeSet(expired_holds=[hold._replace(until=NOW)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(expired_holds=[hold._replace(until=NOW)]))))
     assert await store.read(lambda tx: tx.limits.list_holds()) == [hold], "it was renewed meanwhile"
-    await store.transact(lambda tx: tx.write(ChangeSet(released_limits=[stored[:3]], expired_holds=[hold])))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(limits=LimitChanges(released=[stored[:3]], expired_holds=[hold])))
+    )
     assert await store.read(lambda tx: (tx.limits.list_retained(), tx.limits.list_holds())) == ([], [])
 
 
@@ -104,7 +107,7 @@ async def test_token_buckets_and_share_usage_are_replaced_and_purged(store: Stor
     )
     for _ in range(2):
         await store.transact(lambda tx: tx.limits.save_buckets([bucket]))
-        await store.transact(lambda tx: tx.write(ChangeSet(share_usage=[charge])))
+        await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(share_usage=[charge]))))
     assert await store.read(lambda tx: tx.limits.get_buckets(["api", "other"])) == {"api": bucket}
     assert await store.read(
         lambda tx: (tx.limits.list_share_usage(NOW - DAY), tx.limits.list_share_usage(exclude_scheduler="a"))
@@ -118,7 +121,7 @@ async def test_runs_are_found_by_concurrency_key(store: Store) -> None:
         make_run_row(f"k{n}", concurrency="p/x", blocked=blocked, accepted_at=NOW + n * DAY)
         for n, blocked in enumerate((False, True, None, True))
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[*rows, make_run_row()])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[*rows, make_run_row()]))))
     assert {run.key for run in await store.read(lambda tx: tx.runs.list_by_concurrency_key("p/x", 1))} == {
         "k0",
         "k1",
@@ -136,7 +139,9 @@ async def test_tasks_are_found_by_queue_position_and_by_worker(store: Store) -> 
     assert await store.read(
         lambda tx: [len(tx.tasks.list_ahead_of(row, [row.scheduling_key], 9)) for row in ready]
     ) == [2, 1, 0]
-    assert await store.read(lambda tx: tx.tasks.list_ahead_of(ready[0], ["env", "job"], 9)) == [
+    assert await store.read(
+        lambda tx: tx.tasks.list_ahead_of(ready[0], [SchedulingKey("env"), SchedulingKey("job")], 9)
+    ) == [
         (RUN, "t2"),
         (RUN, "t1"),
     ]

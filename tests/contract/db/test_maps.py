@@ -7,34 +7,35 @@ from dataclasses import replace
 from tests.support.databases import RUN, insert_tasks, make_run_row, make_task_row
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, MapChanges
 from warrener.db.rows.maps import MapItemsRow, MapRow
 
 
 async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
     active, empty, far = MapRow(RUN, 0, 1, 5, 3), MapRow(RUN, 1, 1, 8, 0, is_open=False), MapRow(RUN, 2, 2, 9, 1)
-    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[active, empty, far])))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[active, empty, far]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == [active]
     over = replace(active, created=3, ended=3, failed=1, is_open=False)
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=[over])))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(updated=[over]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == []
     assert await store.read(lambda tx: tx.maps.load([over.ref, far.ref])) == {over.ref: over, far.ref: far}
 
 
 async def test_restarted_map_replaces_previous_one(store: Store) -> None:
     for row in (MapRow(RUN, 0, 1, 5, 3, created=3, ended=3, failed=2, is_open=False), MapRow(RUN, 0, 1, 8, 4)):
-        await store.transact(lambda tx, row=row: tx.write(ChangeSet(new_maps=[row])))  # type: ignore[misc]
+        await store.transact(lambda tx, row=row: tx.write(ChangeSet(maps=MapChanges(new=[row]))))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.maps.load([row.ref])) == {row.ref: row}
 
 
 async def test_item_is_in_last_chunk_that_starts_at_or_before_it(store: Store) -> None:
     parts = [MapItemsRow(RUN, 0, 0, "[1,2]"), MapItemsRow(RUN, 0, 2, "[3]"), MapItemsRow(RUN, 1, 1, "[9]")]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_items=parts)))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new_items=parts))))
     places = [await store.read(lambda tx, n=n: tx.maps.get_item_chunk(TaskRef(RUN, 0), n)) for n in range(4)]  # type: ignore[misc]
     assert places == [parts[0], parts[0], parts[1], parts[1]]
     assert await store.read(lambda tx: tx.maps.get_item_chunk(TaskRef(RUN, 1), 0)) is None
     restarted = MapItemsRow(RUN, 0, 0, "[4,5]")
-    await store.transact(lambda tx: tx.write(ChangeSet(new_items=[restarted])))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new_items=[restarted]))))
     assert await store.read(lambda tx: tx.maps.get_item_chunk(TaskRef(RUN, 0), 1)) == restarted
 
 
@@ -43,7 +44,9 @@ async def test_last_task_number_includes_numbers_reserved_for_items(store: Store
     assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 0
     await insert_tasks(store, *(make_task_row(RUN, n) for n in range(3)), make_task_row(other, 70))
     assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 2
-    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[MapRow(RUN, 0, 1, 3, 4), MapRow(other, 0, 1, 3, 90)])))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[MapRow(RUN, 0, 1, 3, 4), MapRow(other, 0, 1, 3, 90)])))
+    )
     assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 6
 
 
@@ -54,7 +57,7 @@ async def test_map_progress_is_computed_from_its_items(store: Store) -> None:
     row = MapRow(RUN, 0, 1, first=3, size=9, created=3)
     await insert_tasks(store, make_task_row(RUN, 0, state=TaskState.DEFERRED), make_task_row(RUN, 1), *items)
     others = [MapRow(RUN, 1, 1, 12, 2), MapRow(RUN, 9, 1, 14, 0)]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[row, *others])))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[row, *others]))))
     assert await store.read(lambda tx: tx.maps.get_progress(RUN)) == {0: (9, {"succeeded": 2, "ready": 1}), 1: (2, {})}
     assert await store.read(lambda tx: tx.maps.list_item_results(row)) == [
         (3, TaskState.SUCCEEDED, "3"),

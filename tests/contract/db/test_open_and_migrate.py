@@ -16,7 +16,8 @@ from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.proxy import FaultyProxy
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
 from warrener.db import migrations
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import AttemptChanges, ChangeSet, MessageChanges, RunChanges
 from warrener.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlDriver
 from warrener.db.rows.diagnostics import DeadLetterRow, StaleReportRow
 from warrener.db.store import open_store
@@ -122,7 +123,7 @@ async def test_killed_database_is_unavailable_and_recovers(postgresql: PostgreSQ
         row = make_run_row(shard=0)
 
         def work(tx: Transaction) -> None:
-            tx.write(ChangeSet(new_runs=[row]))
+            tx.write(ChangeSet(runs=RunChanges(new=[row])))
             postgresql.kill()
             tx.runs.load([row.id])
 
@@ -134,7 +135,7 @@ async def test_killed_database_is_unavailable_and_recovers(postgresql: PostgreSQ
         finally:
             postgresql.start()
         assert await store.read(lambda tx: tx.runs.load([row.id])) == {}
-        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[row]))))
     finally:
         await store.close()
 
@@ -148,7 +149,9 @@ async def test_lost_response_times_out_quickly_and_discards_connection(
 
     def poll(tx: Transaction) -> tuple[None, ChangeSet]:
         tx.shards.list_all()
-        return None, ChangeSet(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "why", "{}", NOW)])
+        return None, ChangeSet(
+            attempts=AttemptChanges(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "why", "{}", NOW)])
+        )
 
     async with FaultyProxy(postgresql.port) as proxy:
         store = open_store(postgresql_url.replace(f":{postgresql.port}/", f":{proxy.port}/"))
@@ -183,7 +186,7 @@ async def test_sqlite_file_shrinks_after_purge(tmp_path: Path) -> None:
     dead_letters = [
         DeadLetterRow(0, f"m{n}", "no", "x", "k", "t", b"x" * 40_000, {}, NOW - 5 * DAY) for n in range(100)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=dead_letters)))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=dead_letters))))
     for _ in range(4):
         await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW, 500))
     await store.close()  # Closing the store merges the write-ahead log into the database file.

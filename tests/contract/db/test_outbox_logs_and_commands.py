@@ -12,7 +12,8 @@ from tests.support.databases import NOW, RUN, StoreFactory, make_run_row
 from warrener.broker.base import Message
 from warrener.core.errors import StoreRejectedError
 from warrener.core.ids import TaskRef
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import AttemptChanges, ChangeSet, CommandChanges, MessageChanges
 from warrener.db.rows.commands import AuditEntry, NewRunCommand
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
 from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
@@ -20,11 +21,13 @@ from warrener.db.rows.tasks import RunTimeRow
 
 
 async def test_inbox_remembers_handled_messages_until_purged(store: Store) -> None:
-    await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("a", NOW), ("b", NOW)])))
-    await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("c", NOW + timedelta(days=1))])))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(handled=[("a", NOW), ("b", NOW)]))))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(messages=MessageChanges(handled=[("c", NOW + timedelta(days=1))])))
+    )
     assert await store.read(lambda tx: tx.messages.filter_handled(["a", "c", "d"])) == {"a", "c"}
     with pytest.raises(StoreRejectedError):
-        await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("d", NOW), ("a", NOW)])))
+        await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(handled=[("d", NOW), ("a", NOW)]))))
     assert await store.transact(lambda tx: tx.messages.purge_inbox(NOW + timedelta(hours=1), 1)) == 1
     assert await store.transact(lambda tx: tx.messages.purge_inbox(NOW + timedelta(hours=1), 100)) == 1
     assert await store.read(lambda tx: tx.messages.filter_handled(["a", "b", "c", "d"])) == {"c"}
@@ -43,9 +46,9 @@ async def test_outbox_keeps_messages_until_sent(store: Store) -> None:
         headers={"a": "b"},
     )
     other = Message("x", "key", "dispatches/1", b"", "m2")
-    await store.transact(lambda tx: tx.write(ChangeSet(outbox_messages=[(1, message), (2, other)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(outgoing=[(1, message), (2, other)]))))
     assert await store.read(lambda tx: tx.messages.list_unsent([0, 1], 10)) == [message]
-    await store.transact(lambda tx: tx.write(ChangeSet(sent_message_ids=["m1", "none"])))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(sent_ids=["m1", "none"]))))
     assert await store.read(lambda tx: tx.messages.list_unsent([1, 2], 10)) == [other]
 
 
@@ -57,8 +60,10 @@ async def test_log_chunks_are_replaced_only_by_longer_ones(store: Store) -> None
         return await store.read(lambda tx: tx.diagnostics.list_log_chunks(TaskRef(RUN, 0), 1, "stdout", start, limit))
 
     first = [piece(5, "b"), piece(0, "aaa", at=7), piece(0, "err", "stderr")]
-    await store.transact(lambda tx: tx.write(ChangeSet(logs=first)))
-    await store.transact(lambda tx: tx.write(ChangeSet(logs=[piece(0, "zz"), piece(5, "bcd"), piece(9, "c")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(logs=first))))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(logs=[piece(0, "zz"), piece(5, "bcd"), piece(9, "c")])))
+    )
     assert await found(0) == [piece(0, "aaa", at=7), piece(5, "bcd"), piece(9, "c")]
     assert await found(2, 1) == [piece(0, "aaa", at=7)]
     assert await found(3, 1) == await found(7, 1) == [piece(5, "bcd")]
@@ -69,11 +74,13 @@ async def test_pending_commands_are_listed_in_order(store: Store) -> None:
     far = make_run_row(shard=2).id
     for run, what in ((RUN, "cancel"), (far, "cancel"), (RUN, "rerun")):
         await store.transact(
-            lambda tx, run=run, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, NOW)]))
+            lambda tx, run=run, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, NOW)]))
+            )
         )
     found = await store.read(lambda tx: tx.commands.list_pending([1], 10))
     assert [(one.run, one.action) for one in found] == [(RUN, "cancel"), (RUN, "rerun")]
-    await store.transact(lambda tx: tx.write(ChangeSet(done_commands=[found[0].id])))
+    await store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(done=[found[0].id]))))
     assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
     assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(far))] == [far]
 
@@ -82,13 +89,13 @@ async def test_audit_entries_are_listed_per_run(store: Store) -> None:
     cancel = AuditEntry(RUN, "cancel", NOW, "ada", "too slow", '{"everything":true}')
     late = AuditEntry(RUN, "skip", NOW, problem="it was over")
     for one in (cancel, AuditEntry(make_run_row().id, "rerun", NOW), late):
-        await store.transact(lambda tx, one=one: tx.write(ChangeSet(audit_entries=[one])))  # type: ignore[misc]
+        await store.transact(lambda tx, one=one: tx.write(ChangeSet(commands=CommandChanges(audit_entries=[one]))))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.commands.list_audit_entries(RUN)) == [cancel, late]
 
 
 async def test_dead_letters_are_trimmed_to_newest_by_count_and_size(store: Store) -> None:
     messages = [DeadLetterRow(0, f"m{n}", "bad", "x", "y", "k", b"12345", {}, NOW) for n in range(4)]
-    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=messages)))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=messages))))
 
     async def stored(maximum: int, max_bytes: int) -> list[str]:
         await store.transact(lambda tx: tx.diagnostics.trim_dead_letters(maximum, max_bytes))
@@ -104,8 +111,8 @@ async def test_stale_reports_and_dead_letters_round_trip(store: Store) -> None:
     stale_report = StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)
     dead_letters = DeadLetterRow(0, "m1", "bad", "x", "y", "k", b"\x00", {"a": "b"}, NOW, "flora")
     for _ in range(2):
-        await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[dead_letters])))
-    await store.transact(lambda tx: tx.write(ChangeSet(stale_reports=[stale_report])))
+        await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[dead_letters]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(stale_reports=[stale_report]))))
     assert await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(RUN, 0))) == [stale_report]
     (found,) = await store.read(lambda tx: tx.diagnostics.list_dead_letters(10))
     assert DeadLetterRow(0, *(getattr(found, name) for name in list(DeadLetterRow.__slots__)[1:])) == dead_letters

@@ -10,7 +10,8 @@ from sqlalchemy import insert
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, insert_tasks, make_run_row, make_task_row
 from warrener.core.errors import FencedError
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, MapChanges, RunChanges, TaskChanges
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import DefinitionRow
 from warrener.db.rows.tasks import ChangeCursor, TaskChange, TaskFilter, TaskStateCount
@@ -28,8 +29,8 @@ async def last(store: Store) -> ChangeCursor:
     return await store.read(lambda tx: tx.tasks.get_change_cursor(RUN))
 
 
-async def write(store: Store, **changes: Any) -> None:
-    await store.apply(lambda _: (None, ChangeSet(**changes)))
+async def write(store: Store, changes: ChangeSet) -> None:
+    await store.apply(lambda _: (None, changes))
 
 
 def failing(n: int) -> list[TaskChange]:
@@ -38,7 +39,7 @@ def failing(n: int) -> list[TaskChange]:
 
 async def test_pages_follow_each_other_without_gaps(store: Store) -> None:
     await insert_tasks(store, *(make_task_row(RUN, n) for n in range(4)), make_task_row(make_run_row().id, 9))
-    await write(store, tasks=failing(2))
+    await write(store, ChangeSet(tasks=TaskChanges(updated=failing(2))))
     assert await page(store, limit=1) == ([0], 0)
     assert await page(store, after=0, limit=3) == ([1, 2, 3], None)
     assert await page(store, states=[TaskState.FAILED, TaskState.EXPIRED]) == ([2], None)
@@ -53,7 +54,10 @@ async def test_group_contains_tasks_that_name_it_or_current_items_of_map(store: 
         for n in (3, 4, 5)
     ]
     named = [make_task_row(RUN, n, policy=parse_policy(policy)) for n, policy in enumerate(policies)]
-    await write(store, new_tasks=[*named, *items], new_maps=[MapRow(RUN, 0, 1, first=4, size=2)])
+    await write(
+        store,
+        ChangeSet(tasks=TaskChanges(new=[*named, *items]), maps=MapChanges(new=[MapRow(RUN, 0, 1, first=4, size=2)])),
+    )
     members = {"": [0, 1, 2, 4, 5], "a%": [0, 4, 5], "A%": [1], "t0": [4, 5]}
     groups = await store.read(lambda tx: tx.tasks.count_by_group(RUN))
     assert list(groups) == list(members)
@@ -70,11 +74,13 @@ async def test_change_numbers_increase_across_shard_leaders(store: Store) -> Non
         before = await last(store)
         assert await page(store, since=before.number) == ([], None)
         epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "next"))
-        await write(store, epochs=epochs, tasks=failing(n), new_tasks=[make_task_row(RUN, 10 + n)])
+        await write(
+            store, ChangeSet(epochs=epochs, tasks=TaskChanges(updated=failing(n), new=[make_task_row(RUN, 10 + n)]))
+        )
         assert await page(store, since=before.number) == ([n, 10 + n], None)
         assert (await last(store)).era == before.era
     with pytest.raises(FencedError):
-        await write(store, epochs={**epochs, 1: epochs[1] - 1}, tasks=failing(2))
+        await write(store, ChangeSet(epochs={**epochs, 1: epochs[1] - 1}, tasks=TaskChanges(updated=failing(2))))
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
@@ -85,9 +91,9 @@ async def test_task_inserted_without_change_number_can_be_read_and_updated(store
         "policy": task.policy.text,
         "scheduling_key": encode_scheduling_key(task.scheduling_key),
     }
-    await store._run(lambda connection: connection.execute(insert(tasks), row), "transact")
+    await store._run(lambda connection: connection.execute(insert(tasks), row | {"scheduling_key": "job"}), "transact")
     assert (await page(store), (await last(store)).number) == (([0], None), 0)
-    await write(store, tasks=failing(0))
+    await write(store, ChangeSet(tasks=TaskChanges(updated=failing(0))))
     assert await page(store, since=0) == ([0], None)
 
 
@@ -98,7 +104,7 @@ async def test_backup_restore_and_archive_restore_each_start_new_era(store: Stor
         DefinitionRow("d", "w", "1", "{}", NOW),
         make_task_row(run.id, state=TaskState.FAILED, owner=run.owner),
     )
-    await write(store, definitions=[definition], new_runs=[run], new_tasks=[task])
+    await write(store, ChangeSet(runs=RunChanges(definitions=[definition], new=[run]), tasks=TaskChanges(new=[task])))
     seen = [await store.read(lambda tx: tx.tasks.get_change_cursor(run.id))]
     restored = insert(restore_points).values(number=1, last_run=run.id, at=NOW)
     await store._run(lambda connection: connection.execute(restored), "transact")

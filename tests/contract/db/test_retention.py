@@ -15,7 +15,8 @@ from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, make_run_row, mak
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunKey, TaskRef
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import AttemptChanges, ChangeSet, CommandChanges, MessageChanges, RunChanges, TaskChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.retention import ArchiveRow
@@ -30,15 +31,21 @@ async def add_over(store: Store, key: str, days: int, tasks: int = 3, **more: An
     run = make_run_row(key, **fields)
     numbers = range(tasks)
     changes = ChangeSet(
-        definitions=[DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)],
-        new_runs=[run],
-        new_tasks=[make_task_row(run.id, n, state=TaskState.FAILED, shard=run.shard, owner=run.owner) for n in numbers],
-        needs=[(run.id, 0, n, None) for n in numbers[1:]],
-        attempts=[AttemptRow(run.id, n, 1, "retry", "w", NOW, None, NOW) for n in numbers],
-        usage=[UsageRow(run.id, n, 1, "{}") for n in numbers],
-        logs=[LogChunkRow(run.id, n, 1, "stdout", 0, "hello") for n in numbers],
-        stale_reports=[StaleReportRow(run.id, n, 1, "w", "late", "{}", NOW) for n in numbers],
-        annotations=build_annotations(run.id, ["nightly"], "why"),
+        runs=RunChanges(
+            definitions=[DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)],
+            new=[run],
+            annotations=build_annotations(run.id, ["nightly"], "why"),
+        ),
+        tasks=TaskChanges(
+            new=[make_task_row(run.id, n, state=TaskState.FAILED, shard=run.shard, owner=run.owner) for n in numbers],
+            new_needs=[(run.id, 0, n, None) for n in numbers[1:]],
+        ),
+        attempts=AttemptChanges(
+            ended=[AttemptRow(run.id, n, 1, "retry", "w", NOW, None, NOW) for n in numbers],
+            usage=[UsageRow(run.id, n, 1, "{}") for n in numbers],
+            logs=[LogChunkRow(run.id, n, 1, "stdout", 0, "hello") for n in numbers],
+            stale_reports=[StaleReportRow(run.id, n, 1, "w", "late", "{}", NOW) for n in numbers],
+        ),
     )
     await store.transact(lambda tx: tx.write(changes))
     return run
@@ -105,7 +112,9 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
         return asyncio.run(drop())
 
     def comes(tx: Transaction) -> None:
-        tx.write(ChangeSet(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new_runs=[make_run_row("new")]))
+        tx.write(
+            ChangeSet(runs=RunChanges(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new=[make_run_row("new")]))
+        )
         came.set()
         time.sleep(0.5)  # The other transaction tries to delete the definition in the meantime.
 
@@ -118,7 +127,7 @@ async def test_key_of_deleted_run_can_be_reused(store: Store) -> None:
     await add_over(store, "k", 3)
     await retire(store, NOW, 500)
     assert await store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", "k")])) == {}
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k")]))))
 
 
 async def test_restored_run_is_unchanged_and_not_immediately_expired(store: Store) -> None:
@@ -141,7 +150,9 @@ async def test_restored_run_is_unchanged_and_not_immediately_expired(store: Stor
 
 async def test_stale_reports_are_restored_even_if_their_ids_are_taken(store: Store) -> None:
     await store.transact(
-        lambda tx: tx.write(ChangeSet(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)]))
+        lambda tx: tx.write(
+            ChangeSet(attempts=AttemptChanges(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)]))
+        )
     )
     run = await add_over(store, "k", 3)
     archived = [{"table": row.table, **row.fields} for row in await retire(store, NOW, 500)]
@@ -177,7 +188,7 @@ async def test_incomplete_or_invalid_run_is_not_restored(store: Store) -> None:
     ):
         with pytest.raises(InvalidRequestError, match=reason):
             await store.transact(lambda tx, damaged=damaged: tx.retention.restore_run(run.id, damaged, NOW))  # type: ignore[misc]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k")]))))
     with pytest.raises(InvalidRequestError, match="is now used by run"):
         await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
     assert await store.read(lambda tx: tx.tasks.list_by_run(run.id)) == []
@@ -187,7 +198,7 @@ async def test_run_retried_during_deletion_is_not_deleted(store: Store) -> None:
     run = await add_over(store, "k", 3)
     rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
     run.state, run.finished_at = "running", None
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=[run])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=[run]))))
     await store.transact(lambda tx: tx.retention.delete_rows(rows, NOW))
     assert len(await store.read(lambda tx: tx.tasks.list_by_run(run.id))) == 3
 
@@ -199,7 +210,7 @@ async def test_active_run_is_not_overwritten_from_archive(store: Store) -> None:
         for row in await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
     ]
     run.state, run.finished_at = "running", None
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=[run])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=[run]))))
     assert not await store.transact(lambda tx: tx.retention.restore_run(run.id, archived, NOW))
     assert await store.read(lambda tx: tx.runs.load([run.id])) == {run.id: run}
 
@@ -207,7 +218,13 @@ async def test_active_run_is_not_overwritten_from_archive(store: Store) -> None:
 async def test_old_stale_reports_and_dead_letters_are_purged(store: Store) -> None:
     stale_reports = [StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW - days * DAY) for days in (5, 4, 1)]
     dead_letters = [DeadLetterRow(0, f"m{days}", "no", "x", "k", "t", b"", {}, NOW - days * DAY) for days in (5, 1)]
-    await store.transact(lambda tx: tx.write(ChangeSet(stale_reports=stale_reports, dead_letters=dead_letters)))
+    await store.transact(
+        lambda tx: tx.write(
+            ChangeSet(
+                attempts=AttemptChanges(stale_reports=stale_reports), messages=MessageChanges(dead_letters=dead_letters)
+            )
+        )
+    )
     assert await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW - 2 * DAY, 1)) == 2
     assert await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW - 2 * DAY, 100)) == 1
     assert [
@@ -220,10 +237,12 @@ async def test_old_stale_reports_and_dead_letters_are_purged(store: Store) -> No
 async def test_run_with_pending_command_is_not_deleted(store: Store) -> None:
     over = make_run_row("a", state="failed", finished_at=NOW)
     later = NOW + DAY
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[over])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[over]))))
     found = await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
     assert {row.run for row in found} == {over.id}
-    await store.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(over.id, "rerun", NOW)])))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(over.id, "rerun", NOW)])))
+    )
     assert not await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
     await store.transact(lambda tx: tx.retention.delete_rows(found, later))
     assert await store.read(lambda tx: tx.runs.load([over.id]))

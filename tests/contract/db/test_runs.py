@@ -12,7 +12,8 @@ import pytest
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
 from warrener.core.ids import RunKey, TaskRef, new_run_id
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.rows.runs import DefinitionRow, RunFilter, build_annotations
 
 _rng = Random(1)
@@ -20,17 +21,17 @@ _rng = Random(1)
 
 async def test_run_round_trips(store: Store) -> None:
     row = make_run_row(priority=3, logical_time=NOW, site="north", tasks=3, unfinished=2, failed=1, finished_at=NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[row]))))
     assert await store.read(lambda tx: tx.runs.load([row.id])) == {row.id: row}
     row.state, row.tasks, row.unfinished, row.failed, row.cancelled, row.site = "failed", 9, 0, 5, 4, None
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=[row])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=[row]))))
     assert await store.read(lambda tx: tx.runs.load([row.id, row.id])) == {row.id: row}
 
 
 async def test_finished_flags_are_returned_for_many_runs(store: Store) -> None:
     open_, over, unknown = make_run_row("a"), make_run_row("b", state="failed", finished_at=NOW), make_run_row("c")
     reopening = make_run_row("d", state="failed", finished_at=NOW, paused_at=NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[open_, over, reopening])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[open_, over, reopening]))))
     request = [open_.id, over.id, unknown.id, reopening.id]
     found = await store.read(lambda tx: tx.runs.get_finished_flags(request))
     assert found == {open_.id: False, over.id: True, reopening.id: False}
@@ -41,7 +42,7 @@ async def test_child_runs_of_run_are_found(store: Store) -> None:
     outer = make_run_row("outer")
     first, second, other = (make_run_row(f"k{n}", parent=outer.id, parent_n=n) for n in (0, 0, 1))
     second.key, other.finished_at = "k2", NOW
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[outer, first, second, other])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[outer, first, second, other]))))
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(outer.id, 0))) == max(
         first, second, key=lambda one: one.id
     )
@@ -51,34 +52,34 @@ async def test_child_runs_of_run_are_found(store: Store) -> None:
 
 async def test_second_run_with_same_key_is_rejected(store: Store) -> None:
     first, second = make_run_row("k"), make_run_row("k")
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[first])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[first]))))
     with pytest.raises(StoreRejectedError):
-        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("other"), second])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("other"), second]))))
     names = [RunKey("me", "k"), RunKey("me", "other"), RunKey("me", "none"), RunKey("you", "k"), RunKey("me", "k", "x")]
     assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunKey("me", "k"): first}
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k", owner="you")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k", owner="you")]))))
 
 
 async def test_key_is_unique_within_project(store: Store) -> None:
     ours, theirs = make_run_row("k"), make_run_row("k", project="flora")
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[ours, theirs])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[ours, theirs]))))
     names = {run.run_key: run for run in (ours, theirs)}
     assert len(names) == 2
     assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == names
     with pytest.raises(StoreRejectedError):
-        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k", project="flora")])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k", project="flora")]))))
 
 
 async def test_rejection_error_does_not_leak_submitted_values(store: Store) -> None:
     first, second = (make_run_row("k", params='{"diagnosis": "flu"}') for _ in range(2))
     with pytest.raises(StoreRejectedError) as refused:
-        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[first, second])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[first, second]))))
     assert "flu" not in "".join(traceback.format_exception(refused.value))
 
 
 async def test_any_number_of_keys_can_be_queried_in_one_call(store: Store) -> None:
     row = make_run_row("k7")
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[row]))))
     names = [RunKey("me", f"k{number}") for number in range(40_000)]
     assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunKey("me", "k7"): row}
     ids = [new_run_id(NOW, 1, _rng) for _ in range(40_000)]
@@ -88,7 +89,7 @@ async def test_any_number_of_keys_can_be_queried_in_one_call(store: Store) -> No
 async def test_definition_is_stored_once(store: Store) -> None:
     one = DefinitionRow("d", "w", "1", '{"a":1}', NOW)
     for _ in range(2):
-        await store.transact(lambda tx: tx.write(ChangeSet(definitions=[one, one])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[one, one]))))
     assert await store.read(lambda tx: tx.runs.get_definition("d")) == '{"a":1}'
     assert await store.read(lambda tx: tx.runs.get_definition("e")) is None
 
@@ -101,8 +102,8 @@ async def test_accepted_runs_are_listed_oldest_first_with_their_definition(store
     rows.append(make_run_row("running", state="running"))
 
     def work(tx: Transaction) -> None:
-        tx.write(ChangeSet(definitions=[DefinitionRow("d", "w", "1", "text", NOW)]))
-        tx.write(ChangeSet(new_runs=rows[::-1]))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[DefinitionRow("d", "w", "1", "text", NOW)])))
+        tx.write(ChangeSet(runs=RunChanges(new=rows[::-1])))
 
     await store.transact(work)
     found = await store.read(lambda tx: tx.runs.list_accepted([0, 2], 3))
@@ -120,7 +121,7 @@ async def test_list_accepted_limits_total_definition_size_and_omits_long_ones(st
         DefinitionRow("d0", "w", "1", "x" * 5_000_000, NOW),
         DefinitionRow("d1", "w", "1", "x" * 250_000, NOW),
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(definitions=definitions, new_runs=rows)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=definitions, new=rows))))
     found = await store.read(lambda tx: tx.runs.list_accepted([1], 100))
     assert found == [(row, definitions[1].definition if n % 2 else None) for n, row in enumerate(rows[: len(found)])]
     assert len(found) == 2 * 34
@@ -133,7 +134,7 @@ async def test_sites_are_returned_only_for_unfinished_runs(store: Store) -> None
         make_run_row("c"),
     )
     far = make_run_row("d", site="south", shard=2)
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[here, done, none, far])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[here, done, none, far]))))
     assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: "north"}
 
 
@@ -143,7 +144,7 @@ async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:
         make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), parent=paused.id, parent_n=n // 2)
         for n in range(4)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[paused, far, *children])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[paused, far, *children]))))
     assert await store.read(lambda tx: tx.runs.list_paused([0, 1])) == [paused.id]
     assert await store.read(lambda tx: tx.runs.get_latest_top_level()) == max(paused, far, key=lambda run: run.id)
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(paused.id, 0))) == children[1]
@@ -155,7 +156,7 @@ async def test_runs_are_listed_newest_first_and_found_by_id_prefix(store: Store)
         make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), state="failed" if n % 2 else "running")
         for n in range(4)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows))))
     assert await store.read(lambda tx: tx.runs.list(RunFilter())) == rows[::-1]
     assert await store.read(lambda tx: tx.runs.list(RunFilter(states=["failed"], before=rows[3].id))) == [rows[1]]
     assert await store.read(lambda tx: tx.runs.list(RunFilter(owner="you"))) == []
@@ -190,7 +191,7 @@ async def test_runs_are_found_by_their_tags(store: Store) -> None:
             row.id, ["nightly", "nightly", "big"] if n % 2 else ["nightly"] if n else [], "big"
         )
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows, annotations=marks)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=marks))))
     assert await search(store, tags=("nightly",)) == ["6", "5", "4", "3", "2", "1"]
     assert await search(store, tags=["nightly", "big"]) == await search(store, tags=["big"]) == ["5", "3", "1"]
     assert await search(store, tags=["big"], workflow="other") == await search(store, tags=["nigh"]) == []
@@ -213,7 +214,7 @@ async def test_runs_are_found_by_parameters_and_outputs(store: Store) -> None:
     ]
     outputs = ['{"loss":0.5}', '{"loss":"0.5"}', '{"losses":0.5}', None, '{"a":{"loss":0.5}}']
     tasks = [make_task_row(row.id, 1, output=output) for row, output in zip(rows, outputs, strict=True)]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows, new_tasks=tasks)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows), tasks=TaskChanges(new=tasks))))
     assert await search(store, params=[("year", "2012")]) == ["1", "0"]
     assert await search(store, params=[("year", "2012"), ("city", "Köln")]) == ["1"]
     assert await search(store, outputs=[("loss", "0.50")]) == ["4", "0"]
@@ -230,7 +231,9 @@ async def test_search_scans_bounded_number_of_runs(store: Store, monkeypatch: py
     ]
     tagged = [mark for row in rows for mark in build_annotations(row.id, ["t"], "")]
     tasks = [make_task_row(row.id, 0, output=f'{{"n":{n}}}') for n, row in enumerate(rows)]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=rows, new_tasks=tasks, annotations=tagged)))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=tagged), tasks=TaskChanges(new=tasks)))
+    )
     for which, end in (
         (RunFilter(params=[("n", "0")]), rows[4]),
         (RunFilter(tags=["t"], owner="you"), rows[4]),

@@ -9,7 +9,8 @@ import pytest
 from tests.support.databases import DAY, NOW, RUN, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
 from warrener.core.timezones import get_timezone
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
 from warrener.db.rows.runs import DefinitionRow
 from warrener.db.rows.schedules import MANUAL_ORIGIN_PREFIX, SCHEDULE_ORIGIN, BackfillRow, DeploymentRow, new_occurrence
 
@@ -25,13 +26,13 @@ async def write(store: Store, changes: ChangeSet) -> None:
 
 async def test_scheduler_does_not_overwrite_concurrent_operator_changes(store: Store) -> None:
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
-    await write(store, ChangeSet(schedule_refreshes=[(1, NAME), (2, "of/another")]))
+    await write(store, ChangeSet(schedules=ScheduleChanges(refreshes=[(1, NAME), (2, "of/another")])))
     seen, row = await store.read(lambda tx: (tx.schedules.list_refreshes([1], 9), tx.schedules.load([NAME])[NAME]))
     await store.transact(lambda tx: tx.schedules.deploy(FIRST._replace(version=2), 1))
     await store.transact(lambda tx: tx.schedules.set_paused(NAME, NOW, "me"))
-    await write(store, ChangeSet(schedule_refreshes=[(1, NAME)]))
+    await write(store, ChangeSet(schedules=ScheduleChanges(refreshes=[(1, NAME)])))
     row.due_at, row.is_lagging = NOW, True
-    await write(store, ChangeSet(schedules=[row], done_refreshes=[*seen]))
+    await write(store, ChangeSet(schedules=ScheduleChanges(updated=[row], done_refreshes=[*seen])))
     (now,) = await store.read(lambda tx: tx.schedules.list_by_project("default", "", 9))
     assert (now.deployed.version, now.paused_at, now.is_lagging) == (2, NOW, True)
     assert [*(await store.read(lambda tx: tx.schedules.list_refreshes([1], 9))).values()] == [NAME]
@@ -44,7 +45,9 @@ async def test_scheduler_does_not_overwrite_concurrent_operator_changes(store: S
 
 
 async def test_deployed_definition_is_retained_without_runs(store: Store) -> None:
-    await write(store, ChangeSet(definitions=[DefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"]))
+    await write(
+        store, ChangeSet(runs=RunChanges(definitions=[DefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"]))
+    )
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "e"])) == 1
     assert await store.read(lambda tx: tx.runs.get_short_definitions(["d", "e"])) == {"d": "{}"}
@@ -60,7 +63,7 @@ async def test_rule_at_given_time_comes_from_version_deployed_then(store: Store)
 async def test_times_with_runs_include_only_scheduled_and_backfilled_runs(store: Store) -> None:
     started = [fire._replace(run=RUN) for fire in FIRES]
     more = [started[1]._replace(origin="b"), started[2]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[3]]
-    await write(store, ChangeSet(occurrences=[*started[:2], *more, *started[4:]]))
+    await write(store, ChangeSet(schedules=ScheduleChanges(occurrences=[*started[:2], *more, *started[4:]])))
     span = NAME, TIMES[1], TIMES[5]
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 9)) == [TIMES[1], TIMES[4]]
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 1, newest_first=True)) == [TIMES[4]]
@@ -73,14 +76,19 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
     runs = [make_run_row("a", origin="b"), failed, make_run_row("c")]
     fires = [fire._replace(origin="b", run=run.id) for fire, run in zip(FIRES, runs[:2], strict=False)]
     backfill.started = 2
-    await write(store, ChangeSet(new_runs=runs, occurrences=fires, backfills=[backfill]))
+    await write(
+        store, ChangeSet(runs=RunChanges(new=runs), schedules=ScheduleChanges(occurrences=fires, backfills=[backfill]))
+    )
     assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {(NAME, "b"): [runs[0].id]}
     assert await store.read(lambda tx: tx.schedules.list_open_backfills([NAME])) == [backfill]
     assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
     await store.transact(lambda tx: tx.retention.delete_rows(tx.retention.find_expired_rows(failed.shard, NOW, 9), NOW))
     assert await store.read(lambda tx: tx.runs.load([failed.id])) == {}
     assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == {TIMES[1]}
-    await write(store, ChangeSet(occurrences=[FIRES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)]))
+    await write(
+        store,
+        ChangeSet(schedules=ScheduleChanges(occurrences=[FIRES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)])),
+    )
     assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == set()
     assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
 
@@ -88,7 +96,10 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
 async def test_compaction_keeps_counts_and_which_times_have_run(store: Store) -> None:
     started = [one._replace(state="started", run=RUN) for one in FIRES]
     others = [FIRES[2]._replace(state="skipped"), started[3]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[4]]
-    await write(store, ChangeSet(occurrences=[*started[:2], *others, started[5]._replace(at=NOW + DAY)]))
+    await write(
+        store,
+        ChangeSet(schedules=ScheduleChanges(occurrences=[*started[:2], *others, started[5]._replace(at=NOW + DAY)])),
+    )
     for folded in (1, 1, 1, 1, 0):
         assert await store.read(lambda tx: tx.occurrences.filter_with_runs(NAME, TIMES)) == {*TIMES[:2], TIMES[5]}
         assert await store.transact(lambda tx: tx.occurrences.compact(NOW + DAY, 1)) == folded
@@ -108,7 +119,12 @@ async def test_run_timers_include_not_before_and_expiry(store: Store) -> None:
         make_run_row("b", expires_at=TIMES[0]),
         make_run_row("c"),
     ]
-    await write(store, ChangeSet(new_runs=runs, new_tasks=[make_task_row(runs[2].id, attempt=1, started_at=NOW)]))
+    await write(
+        store,
+        ChangeSet(
+            runs=RunChanges(new=runs), tasks=TaskChanges(new=[make_task_row(runs[2].id, attempt=1, started_at=NOW)])
+        ),
+    )
     found = await store.read(lambda tx: tx.runs.list_timers([1], TIMES[2], 9))
     assert found == [(TIMES[0], runs[1].id), (TIMES[1], runs[0].id)]
     assert await store.read(lambda tx: [tx.runs.has_started(run.id) for run in runs]) == [False, False, True]

@@ -13,7 +13,8 @@ import pytest
 from tests.support.databases import NOW, POSTGRESQL, RUN, SHARDS, StoreFactory, make_run_row
 from warrener.core.errors import DependentWriteError, FencedError, StoreRejectedError, StoreUnavailableError
 from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges
 from warrener.db.rows.diagnostics import StaleReportRow
 from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunFilter
@@ -30,7 +31,7 @@ async def test_exception_rolls_back_transaction(store: Store) -> None:
     row = make_run_row()
 
     def work(tx: Transaction) -> None:
-        tx.write(ChangeSet(new_runs=[row]))
+        tx.write(ChangeSet(runs=RunChanges(new=[row])))
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
@@ -41,18 +42,18 @@ async def test_exception_rolls_back_transaction(store: Store) -> None:
 
 async def test_changes_are_written_only_with_current_shard_epochs(store: Store) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
-    await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, new_runs=[make_run_row("a")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, runs=RunChanges(new=[make_run_row("a")]))))
     await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all()[:1], "two"))
     with pytest.raises(FencedError):
-        await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, new_runs=[make_run_row("b")])))
+        await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, runs=RunChanges(new=[make_run_row("b")]))))
     others = {shard: epoch for shard, epoch in epochs.items() if shard}
-    await store.transact(lambda tx: tx.write(ChangeSet(epochs=others, new_runs=[make_run_row("c")])))
+    await store.transact(lambda tx: tx.write(ChangeSet(epochs=others, runs=RunChanges(new=[make_run_row("c")]))))
     assert {run.key for run in await store.read(lambda tx: tx.runs.list(RunFilter()))} == {"a", "c"}
 
 
 def run_added(key: str) -> Callable[[Transaction], tuple[int, ChangeSet]]:
     """Return a function for `Store.apply` that counts the existing runs and adds one."""
-    return lambda tx: (len(tx.runs.list(RunFilter())), ChangeSet(new_runs=[make_run_row(key)]))
+    return lambda tx: (len(tx.runs.list(RunFilter())), ChangeSet(runs=RunChanges(new=[make_run_row(key)])))
 
 
 async def test_each_apply_reads_writes_of_previous_ones(store: Store) -> None:
@@ -93,7 +94,7 @@ async def test_service_frozen_in_transaction_does_not_block_others_for_long(
 
     def work(tx: Transaction) -> None:
         tx.shards.fence(epochs)
-        tx.write(ChangeSet(new_runs=[make_run_row()]))
+        tx.write(ChangeSet(runs=RunChanges(new=[make_run_row()])))
         begun.set()
         thaw.wait(30)
 
@@ -137,7 +138,7 @@ async def test_reader_sees_consistent_snapshot_during_concurrent_writes(store: S
 
     reading = asyncio.create_task(asyncio.to_thread(lambda: asyncio.run(read())))
     await asyncio.to_thread(looked.wait, 30)
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row()])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row()]))))
     written.set()
     assert await reading == (0, 0)
 
@@ -148,7 +149,7 @@ async def test_readers_do_not_wait_for_writers(store: Store, url: str) -> None:
     loop = asyncio.get_running_loop()
 
     def work(tx: Transaction) -> None:
-        tx.write(ChangeSet(new_runs=[row]))
+        tx.write(ChangeSet(runs=RunChanges(new=[row])))
         loop.call_soon_threadsafe(begun.set)
         if "sqlite" in url:
             go_on.wait(10)
@@ -167,7 +168,7 @@ async def test_readers_do_not_wait_for_writers(store: Store, url: str) -> None:
 @pytest.mark.parametrize("moment", [datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC)])
 async def test_timestamp_that_cannot_be_read_back_is_rejected_on_write(store: Store, moment: datetime) -> None:
     with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
-        await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row(logical_time=moment)])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row(logical_time=moment)]))))
     with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
         await store.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow("host", "h", "me", "", moment)))
 
@@ -175,7 +176,7 @@ async def test_timestamp_that_cannot_be_read_back_is_rejected_on_write(store: St
 @pytest.mark.parametrize(("stored", "read"), [(-(2**62), MIN_DATETIME), (2**62, MAX_DATETIME)])
 async def test_out_of_range_timestamp_is_clamped_on_read(store: Store, stored: int, read: datetime) -> None:
     run = make_run_row()
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[run])))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]))))
     await store.transact(lambda tx: tx.runs._connection.exec_driver_sql(f"UPDATE runs SET logical_time = {stored}"))
     assert [row.logical_time for row in await store.read(lambda tx: tx.runs.list(RunFilter()))] == [read]
 
@@ -185,6 +186,8 @@ async def test_out_of_range_timestamp_is_clamped_on_read(store: Store, stored: i
 async def test_value_that_column_cannot_store_is_rejected(store: Store, url: str, n: int, reason: str) -> None:
     with pytest.raises(StoreRejectedError):
         await store.transact(
-            lambda tx: tx.write(ChangeSet(stale_reports=[StaleReportRow(RUN, n, 1, "w", reason, "{}", NOW)]))
+            lambda tx: tx.write(
+                ChangeSet(attempts=AttemptChanges(stale_reports=[StaleReportRow(RUN, n, 1, "w", reason, "{}", NOW)]))
+            )
         )
     await store.read(lambda tx: tx.shards.list_all())

@@ -22,7 +22,8 @@ from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.core.kinds import TaskKind
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, MessageChanges
 from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.fs.site import SiteLayout
@@ -141,7 +142,7 @@ async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: Typed, stor
         DeadLetterRow(0, f"m{n}", "three strikes", "warrener.control", "wake", "wake/1", b"{}", {"x": "y"}, NOW)
         for n in range(2)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=dead_letters)))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=dead_letters))))
     assert "three strikes" in (await run_cli("admin", "dead-letters", "list")).stdout
     number = str(parsed(await run_cli("admin", "dead-letters", "list", "--json"))[0]["id"])
     displayed = (await run_cli("admin", "dead-letters", "show", number)).stdout

@@ -14,7 +14,8 @@ from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import OverloadedError
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges
 
 
 async def test_submit_and_status_work_without_broker(tmp_path: Path) -> None:
@@ -47,7 +48,7 @@ async def take_up(store: Store) -> int:
         rows = [run for run, _ in tx.runs.list_accepted(range(16), 100)]
         for row in rows:
             row.state = "running"
-        tx.write(ChangeSet(runs=rows))
+        tx.write(ChangeSet(runs=RunChanges(updated=rows)))
         return len(rows)
 
     return await store.transact(write)

@@ -12,7 +12,8 @@ from tests.support.databases import NOW, make_run_row, make_task_row
 from tests.support.gateway import WORKFLOW, set_run_state
 from warrener.client.async_client import AsyncClient
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 
 
 async def test_wait_for_results_returns_when_first_run_finishes(
@@ -29,7 +30,7 @@ async def test_results_that_exceed_response_size_come_in_next_response(raw: http
     runs = [make_run_row(str(n), state="succeeded", finished_at=NOW) for n in range(100)]
     output = json.dumps("x" * 60_000)
     tasks = [make_task_row(run.id, state=TaskState.SUCCEEDED, finished_at=NOW, output=output) for run in runs]
-    await store.transact(lambda tx: tx.write(ChangeSet(new_runs=runs, new_tasks=tasks)))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs), tasks=TaskChanges(new=tasks))))
     left = {run.id for run in runs}
     answers = 0
     while left:

@@ -18,7 +18,8 @@ from warrener.client.async_client import AsyncClient
 from warrener.client.connection import BlockingConnection
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, GatewayUnavailableError, InvalidWorkflowError, NotFoundError
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, MessageChanges
 from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
@@ -109,7 +110,7 @@ async def test_dead_letter_can_be_replayed_once(client: AsyncClient, settings: S
     message = DeadLetterRow(
         0, "m1", "three strikes", "warrener.control", "wake", "wake/1", b'{"shards":[3]}', {"signature": "s"}, NOW
     )
-    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[message]))))
     (dead_letters,) = await client.list_dead_letters()
     displayed = await client.get_dead_letter(dead_letters.id)
     assert (displayed.reason, displayed.body, displayed.headers) == (
@@ -139,7 +140,7 @@ async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
     client: AsyncClient, store: Store, exchange: str, key: str, kind: str
 ) -> None:
     message = DeadLetterRow(0, "m1", "why", exchange, key, kind, b"{}", {"origin_exchange": "warrener.reports"}, NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[message]))))
     (dead_letters,) = await client.list_dead_letters()
     with pytest.raises(ConflictError, match="cannot be replayed"):
         await client.replay_dead_letter(dead_letters.id)
@@ -148,7 +149,7 @@ async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
 
 async def test_unroutable_dead_letter_is_kept_after_failed_replay(client: AsyncClient, store: Store) -> None:
     message = DeadLetterRow(0, "m1", "why", "warrener.reports", "99", "logs/1", b"{}", {}, NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[message]))))
     (dead_letters,) = await client.list_dead_letters()
     with pytest.raises(GatewayUnavailableError):
         await client.replay_dead_letter(dead_letters.id)

@@ -15,7 +15,8 @@ from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store
+from warrener.db.base import Store
+from warrener.db.changes import ChangeSet, MapChanges, RunChanges, TaskChanges
 from warrener.db.queries import tasks as queries
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.tasks import TaskChange
@@ -29,7 +30,11 @@ async def run(client: AsyncClient, store: Store) -> RunId:
     tasks = [make_task_row(row.id, 0, name="m", state=TaskState.DEFERRED), make_task_row(row.id, 1, name="last")]
     tasks += [make_task_row(row.id, 2 + n, name=f"m[{n}]", parent=0) for n in range(3)]
     maps = [MapRow(row.id, 0, 1, first=2, size=3, created=3)]
-    changes = ChangeSet(new_runs=[row], new_tasks=tasks, new_maps=maps, needs=[(row.id, 0, 1, None)])
+    changes = ChangeSet(
+        runs=RunChanges(new=[row]),
+        tasks=TaskChanges(new=tasks, new_needs=[(row.id, 0, 1, None)]),
+        maps=MapChanges(new=maps),
+    )
     await store.transact(lambda tx: tx.write(changes))
     return row.id
 
@@ -38,14 +43,14 @@ async def test_change_cursor_is_valid_until_map_gets_new_items(client: AsyncClie
     first = await client.list_tasks(run, limit=3)
     assert [task.items and task.items.size for task in first.tasks] == [3, None, None]
     failed = TaskChange(make_task_row(run, 2, state=TaskState.FAILED, message="no"), TaskState.READY, 0)
-    await store.transact(lambda tx: tx.write(ChangeSet(tasks=[failed])))
+    await store.transact(lambda tx: tx.write(ChangeSet(tasks=TaskChanges(updated=[failed]))))
     rest = await client.list_tasks(run, after=first.next)
     assert ([task.name for task in rest.tasks], rest.next, rest.changed) == (["m[1]", "m[2]"], None, None)
     updates = await client.list_tasks(run, since=first.changed)
     assert [(task.name, task.message) for task in updates.tasks] == [("m[0]", "no")]
     assert (await client.list_tasks(run, since=updates.changed)).tasks == []
     assert (await client.list_groups(run)).groups[1].counts == {"failed": 1, "ready": 2}
-    await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[MapRow(run, 0, 1, first=5, size=1)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[MapRow(run, 0, 1, first=5, size=1)]))))
     with pytest.raises(ConflictError, match="list the tasks again"):
         await client.list_tasks(run, since=updates.changed)
 
@@ -81,7 +86,9 @@ async def test_cli_pages_through_tasks_and_counts_groups(settings: Settings, run
 @pytest.mark.parametrize("key", ["data/a.csv", "../why", "a/logs", "[/ ?#%"])
 async def test_map_item_is_found_with_any_key(client: AsyncClient, store: Store, run: RunId, key: str) -> None:
     name = f"m[{key}]"
-    await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=[make_task_row(run, 5, name=name, parent=0)])))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(tasks=TaskChanges(new=[make_task_row(run, 5, name=name, parent=0)])))
+    )
     assert (await client.get_task(run, name)).name == name
     assert (await client.explain_task(run, name)).task == name
     assert await client.get_logs(run, name) == ""
@@ -93,6 +100,6 @@ async def test_skipping_approval_validates_output_against_its_fields(
 ) -> None:
     spec = '{"fields": {"n": {"type": "integer", "min": 1}}}'
     query = make_task_row(run, 5, name="ask", kind="approve", spec=spec, state=TaskState.DEFERRED)
-    await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=[query])))
+    await store.transact(lambda tx: tx.write(ChangeSet(tasks=TaskChanges(new=[query]))))
     with pytest.raises(InvalidWorkflowError, match="output"):
         await client.skip(run, "ask", succeeded=True, output=output)

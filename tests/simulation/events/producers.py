@@ -24,7 +24,8 @@ from warrener.api.data import (
 )
 from warrener.core.errors import UnavailableError
 from warrener.core.json_utils import dump_json
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.schedules import DeploymentRow, get_schedule_shard
 from warrener.events.graph import link_workflow
 from warrener.events.journal import open_journal
@@ -61,7 +62,7 @@ def set_up(tx: Transaction, shards: int) -> None:
         for name, (on, task) in _TRIGGERS.items():
             one = WorkflowDefinition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
             version = DeploymentRow(f"default/{name}", 1, one.digest, None, START_TIME, "tester", "tester", START_TIME)
-            tx.write(ChangeSet(definitions=[build_definition_row(one, START_TIME)]))
+            tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(one, START_TIME)])))
             tx.schedules.deploy(version, get_schedule_shard(version.schedule, shards))
             link_workflow(journal, version, one.definition)
         request = ApplySourcesRequest(file={"sources": _SOURCES}, by="tester")

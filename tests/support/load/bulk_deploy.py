@@ -8,7 +8,8 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import DeploymentRow, build_schedule_name, get_schedule_shard
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
@@ -26,7 +27,12 @@ async def deploy_workflows(store: Store, workflows: Iterable[Mapping[str, Any]],
 def _write_deployments(definitions: Sequence[WorkflowDefinition], since: datetime, tx: Transaction) -> list[str]:
     shards, names = len(tx.shards.list_all()), [build_schedule_name("default", one.name) for one in definitions]
     homes = [(get_schedule_shard(name, shards), name) for name in names]
-    tx.write(ChangeSet(definitions=[build_definition_row(one, since) for one in definitions], schedule_refreshes=homes))
+    tx.write(
+        ChangeSet(
+            runs=RunChanges(definitions=[build_definition_row(one, since) for one in definitions]),
+            schedules=ScheduleChanges(refreshes=homes),
+        )
+    )
     for one, (shard, name) in zip(definitions, homes, strict=True):
         tx.schedules.deploy(
             DeploymentRow(name, 1, one.digest, serialize_schedule(one.definition), since, "clock", "", since), shard

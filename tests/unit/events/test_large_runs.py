@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, force_chunking
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 
 
@@ -29,7 +29,9 @@ def test_no_wait_is_lost_by_crash_between_chunks(
     events_harness.finish_attempts(cause="error")
     with force_chunking(monkeypatch):
         events_harness.transact(
-            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", events_harness.now)]))
+            lambda tx: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", events_harness.now)]))
+            )
         )
         for _ in range(3):
             events_harness.advance(seconds=1)

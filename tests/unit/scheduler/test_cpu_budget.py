@@ -22,7 +22,7 @@ from warrener.core.cpu_limit import CpuLimit
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.control import WakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmitMessage
@@ -279,7 +279,9 @@ def test_backlog_of_commands_does_not_delay_cancel_by_another_owner(harness: Har
     run = harness.start_run({"a": waiting}, "quick", owner="other")
     changes = [NewRunCommand(one, "change", harness.now, detail='{"priority":7}') for one in runs]
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[*changes, NewRunCommand(run, "cancel", harness.now)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[*changes, NewRunCommand(run, "cancel", harness.now)]))
+        )
     )
     harness.cost_s = 0.1
     assert harness.cpu_until_end(run) < 1

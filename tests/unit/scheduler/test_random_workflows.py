@@ -17,7 +17,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
@@ -107,7 +107,7 @@ class RandomRun:
     def want(self, run: RunId, what: CommandAction, **detail: Any) -> None:
         self.done.append(f"{what} {detail}")
         command = NewRunCommand(run, what, self._rig.now, None, json.dumps(detail))
-        self._rig.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
+        self._rig.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
         for _ in range(self._chance.choice([0, 2, 12])):
             self.pass_time()
 

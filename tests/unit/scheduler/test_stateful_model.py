@@ -21,7 +21,7 @@ from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.base import AttemptModel, MessageBody
 from warrener.messages.control import MemberInfo, MembershipUpdate
@@ -146,7 +146,11 @@ class SchedulerMachine(RuleBasedStateMachine):
         elif runs:
             self.harness.transact(
                 lambda tx: tx.write(
-                    ChangeSet(forwarded_commands=[NewRunCommand(self._pick(runs, which), "cancel", self.harness.now)])
+                    ChangeSet(
+                        commands=CommandChanges(
+                            new=[NewRunCommand(self._pick(runs, which), "cancel", self.harness.now)]
+                        )
+                    )
                 )
             )
 
@@ -157,7 +161,9 @@ class SchedulerMachine(RuleBasedStateMachine):
             run = self._pick(runs, which)
             self.reopened.add(run)
             self.harness.transact(
-                lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", self.harness.now)]))
+                lambda tx: tx.write(
+                    ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", self.harness.now)]))
+                )
             )
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))

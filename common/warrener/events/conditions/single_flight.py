@@ -116,7 +116,7 @@ def _is_paused(journal: EventJournal, wait: WaitRow) -> bool:
 def _request_handover(journal: EventJournal, result: CacheEntryRow) -> None:
     shard = get_run_shard(result.run)
     wakeup = WakeupRow(0, shard, result.run, result.n, result.ticket, WakeReason.HAND_OVER, "", "null")
-    journal.changes.wakeups.append(wakeup)
+    journal.changes.events.wakeups.append(wakeup)
     journal.shards_to_wake.add(shard)
 
 

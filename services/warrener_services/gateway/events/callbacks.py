@@ -67,7 +67,7 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
     wait = journal.rows.waits.get_one(f"{format_task_key(row.ref)}/{DEFERRED_WAIT}")
     if is_current and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
         return CallbackResponse(result="accepted")
-    journal.changes.stale_reports.append(
+    journal.changes.attempts.stale_reports.append(
         StaleReportRow(
             row.run, row.n, row.attempt, "callback", "the callback arrived too late", body[:16_384], journal.now
         )

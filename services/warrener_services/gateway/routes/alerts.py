@@ -13,7 +13,8 @@ from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage
 from warrener.core.ids import new_token
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
 from warrener_services.gateway.queries.runs import build_views

@@ -17,7 +17,8 @@ from warrener.broker.base import Message
 from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import new_token
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gateway.context import GatewayContext

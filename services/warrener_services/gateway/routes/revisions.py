@@ -15,7 +15,8 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundEr
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskFlag
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.commands import CommandAction
 from warrener.db.rows.runs import RunRow
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -156,7 +157,7 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
             raise ConflictError(f"someone else changed run {found.id} at the same time; try again")
         if problems := check_code_package(tx, row):
             raise InvalidWorkflowError(problems)
-        tx.write(ChangeSet(definitions=[row]))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[row])))
         return find_run(tx, found.id)
 
     return await submit_run_command(gateway, action, request, detail, prepare)

@@ -33,7 +33,8 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.core.validation import describe_value
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -391,7 +392,7 @@ def _store_cancel_commands(tx: Transaction, runs: Sequence[RunRow], now: datetim
         for run in runs
         if run.id not in problems
     ]
-    tx.write(ChangeSet(forwarded_commands=commands))
+    tx.write(ChangeSet(commands=CommandChanges(new=commands)))
     return problems
 
 

@@ -20,7 +20,8 @@ from datetime import datetime, timedelta
 
 from warrener.api.runs import SubmitResponse, SubmittedRun
 from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges, ScheduleChanges
 from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
@@ -142,11 +143,9 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
     ]
     definition_rows = [definitions[digest] for digest in sorted(definitions)]
     return responses, ChangeSet(
-        definitions=definition_rows,
-        new_runs=new,
-        annotations=annotations,
-        forwarded_commands=commands,
-        occurrences=occurrences,
+        runs=RunChanges(definitions=definition_rows, new=new, annotations=annotations),
+        commands=CommandChanges(new=commands),
+        schedules=ScheduleChanges(occurrences=occurrences),
     )
 
 

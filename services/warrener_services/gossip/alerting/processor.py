@@ -34,7 +34,8 @@ from warrener.config.settings import AlertSettings, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import FencedError, InvalidMessageError, StoreRejectedError, StoreUnavailableError
 from warrener.core.ids import new_token
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.store import open_store
 from warrener.messages.base import decode
 from warrener.messages.events import AlertMessage

@@ -168,7 +168,7 @@ def acquire_limits(tick: Tick, row: TaskRow, ready_queue: SchedulingKey) -> None
     retained = [RetainedLimitRow(row.run, row.n, use.name, use.units, row.shard, tick.now) for use in uses]
     for limit in retained:
         limits.retain(limit)
-        tick.changes.retained_limits.append(limit)
+        tick.changes.limits.retained.append(limit)
 
 
 def release_retained_limits(tick: Tick) -> None:
@@ -176,4 +176,4 @@ def release_retained_limits(tick: Tick) -> None:
     limits = tick.state.limits
     if limits.retained:
         tasks = [row.ref for row in tick.finished if row.finished_at is not None]
-        tick.changes.released_limits += [(*holder, name) for holder in tasks for name in limits.release(holder)]
+        tick.changes.limits.released += [(*holder, name) for holder in tasks for name in limits.release(holder)]

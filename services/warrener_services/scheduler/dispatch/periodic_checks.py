@@ -54,7 +54,7 @@ def run_periodic_checks(tick: Tick) -> None:
         return
     limits.polled_at = tick.now
     refresh_scheduling_policy(state, tick.tx)
-    tick.changes.expired_holds = [hold for hold in refresh_limits(tick.tx, limits) if hold.until <= tick.now]
+    tick.changes.limits.expired_holds = [hold for hold in refresh_limits(tick.tx, limits) if hold.until <= tick.now]
     limits.update_overdue(
         partial(_is_waiting_for_limits, state),
         partial(_has_matching_worker, tick),
@@ -172,7 +172,7 @@ def _sync_share_usage(tick: Tick) -> None:
     if state.peers.others or now - usage.saved_at >= _SOLO_SAVE_INTERVAL:
         rows = tick.tx.limits.list_share_usage(usage.saved_at - _COMMIT_MARGIN, exclude_scheduler=state.peers.name)
         usage.merge_peer_usage(state.ready_queues, rows)
-        tick.changes.share_usage, usage.saved_at = usage.take_unsaved(state.peers.name, now), now
+        tick.changes.limits.share_usage, usage.saved_at = usage.take_unsaved(state.peers.name, now), now
     if now - (usage.decayed_at or now) >= _DECAY_INTERVAL:
         usage.apply_decay(state.ready_queues, now)
 

@@ -16,7 +16,16 @@ from datetime import datetime
 
 from warrener.core.run_states import FINAL_RUN_STATES, choose_final_transition
 from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import (
+    AttemptChanges,
+    ChangeSet,
+    CommandChanges,
+    EventChanges,
+    MapChanges,
+    TaskChanges,
+    WorkerChanges,
+)
 from warrener.db.rows.commands import NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskChange
@@ -69,37 +78,40 @@ def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[Reope
     after some chunks were written gets the same result.
     """
     attempts: dict[int, list[AttemptRow]] = defaultdict(list)
-    for attempt in changes.attempts:
+    for attempt in changes.attempts.ended:
         attempts[attempt.n].append(attempt)
     alerts: dict[str, list[tuple[Alert, datetime]]] = defaultdict(list)
     for alert in changes.alerts:
         alerts[alert[0].subject].append(alert)
-    assert not changes.new_tasks, "a paused run must not create items"
-    maps = {entry.n for entry in (*changes.maps, *changes.new_maps)}
+    assert not changes.tasks.new, "a paused run must not create items"
+    maps = {entry.n for entry in (*changes.maps.updated, *changes.maps.new)}
     unfinished = [
-        change for change in changes.tasks if change.row.state not in FINAL_TASK_STATES and change.row.n not in maps
+        change
+        for change in changes.tasks.updated
+        if change.row.state not in FINAL_TASK_STATES and change.row.n not in maps
     ]
-    rest = [change for change in changes.tasks if change.row.state in FINAL_TASK_STATES or change.row.n in maps]
+    rest = [change for change in changes.tasks.updated if change.row.state in FINAL_TASK_STATES or change.row.n in maps]
     for batch in _batch_task_changes(unfinished):
         yield ReopenChunk(
             ChangeSet(
-                tasks=batch,
-                attempts=[entry for change in batch for entry in attempts[change.row.n]],
+                tasks=TaskChanges(updated=batch),
+                attempts=AttemptChanges(ended=[entry for change in batch for entry in attempts[change.row.n]]),
                 alerts=[entry for change in batch for entry in alerts.pop(f"{change.row.run}/{change.row.name}", ())],
             )
         )
     last = ChangeSet(
-        tasks=rest,
-        attempts=[entry for change in rest for entry in attempts[change.row.n]],
-        maps=changes.maps,
-        new_maps=changes.new_maps,
-        new_items=changes.new_items,
-        removed_items=changes.removed_items,
+        tasks=TaskChanges(updated=rest),
+        attempts=AttemptChanges(ended=[entry for change in rest for entry in attempts[change.row.n]]),
+        maps=MapChanges(
+            updated=changes.maps.updated,
+            new=changes.maps.new,
+            new_items=changes.maps.new_items,
+            removed_items=changes.maps.removed_items,
+        ),
         alerts=[entry for batch in alerts.values() for entry in batch],
-        forwarded_commands=changes.forwarded_commands,
-        audit_entries=changes.audit_entries,
-        cleared_crash_counts=changes.cleared_crash_counts,
-        inbox_items=changes.inbox_items,
+        commands=CommandChanges(new=changes.commands.new, audit_entries=changes.commands.audit_entries),
+        workers=WorkerChanges(cleared_crash_counts=changes.workers.cleared_crash_counts),
+        events=EventChanges(inbox_items=changes.events.inbox_items),
     )
     yield ReopenChunk(last, run, is_last=True)
 
@@ -125,14 +137,14 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
             setattr(run, name, getattr(chunk.run, name))
         reopen_run(tick, run)
         # Emit these events here, because the messages of the scratch tick were never sent.
-        for change in chunk.changes.tasks:
+        for change in chunk.changes.tasks.updated:
             if change.row.state in FINAL_TASK_STATES and change.row.state is not change.old_state:
                 tick.outbox.add_task_event(change.row)
         if not run.unfinished:  # All reopened tasks have finished again without running.
             tick.runs.transition(
                 run, choose_final_transition(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
             )
-        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "release", tick.now))
+        tick.changes.commands.new.append(NewRunCommand(run.id, "release", tick.now))
     return chunk.is_last
 
 
@@ -153,7 +165,7 @@ def write_next_chunk(tick: Tick) -> None:
     if is_last:
         del tick.state.expansions[run_id]
         if expansion.command is not None:
-            tick.changes.done_commands.append(expansion.command.id)
+            tick.changes.commands.done.append(expansion.command.id)
     else:
         tick.runs.crash_points.append(
             "scheduler.half-written" if expansion.command is None else "scheduler.half-reopened"

@@ -147,7 +147,7 @@ def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> boo
     done = _start_command(tick, run, command)
     if was_paused and run.id in tick.state.expansions:
         # Writing the last chunk ends the pause, so the run must be paused again afterwards.
-        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "pause", tick.now))
+        tick.changes.commands.new.append(NewRunCommand(run.id, "pause", tick.now))
     elif run.is_reopening and run.id not in tick.state.expansions:
         end_pause(tick, run)
     return done
@@ -170,7 +170,7 @@ def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
         execute_command(scratch, stored_run, command)
     tick.planning_cost += scratch.planning_cost
     tick.evaluation_cost += scratch.evaluation_cost
-    return next((other.problem for other in scratch.changes.audit_entries if other.problem), None)
+    return next((other.problem for other in scratch.changes.commands.audit_entries if other.problem), None)
 
 
 def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -184,7 +184,7 @@ def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 def _must_wait_for_commit(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Return whether a command must wait until this tick's new or reopened tasks of the run are committed."""
     if command.action == "cancel":
-        return run.id in tick.revised_edges or run.id in tick.changes.cleared_crash_counts
+        return run.id in tick.revised_edges or run.id in tick.changes.workers.cleared_crash_counts
     return run.id in tick.revised_edges or run.id in tick.expanded
 
 
@@ -210,7 +210,7 @@ def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _record_audit_entry(tick: Tick, command: RunCommand, problem: str | None) -> None:
-    tick.changes.audit_entries.append(
+    tick.changes.commands.audit_entries.append(
         AuditEntry(command.run, command.action, tick.now, command.actor, command.reason, command.detail, problem)
     )
 
@@ -223,12 +223,10 @@ def handle_cancel_runs(tick: Tick, message: CancelRunsMessage) -> None:
             detail = get_operator_cancel_detail(run)
             waits = tick.is_full or run.is_reopening or run.previous_state is not None or run.rerun_pending
             if waits or not cancel_run(tick, run.id, message.reason, detail):
-                tick.changes.forwarded_commands.append(
-                    NewRunCommand(run.id, "cancel", tick.now, message.reason, detail)
-                )
+                tick.changes.commands.new.append(NewRunCommand(run.id, "cancel", tick.now, message.reason, detail))
                 tick.state.next_poll_at = tick.now
         elif run.owner == message.owner:
-            tick.changes.forwarded_commands.append(
+            tick.changes.commands.new.append(
                 NewRunCommand(run.id, "cancel", tick.now, message.reason, get_operator_cancel_detail(run))
             )
             tick.outbox.wake(run.shard)
@@ -556,8 +554,8 @@ def _handle_cancel(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 def _reject_earlier_restarts(tick: Tick, run: RunRow, cancel: RunCommand) -> None:
     for other in tick.tx.commands.list_by_run(run.id):
-        if other.id < cancel.id and other.action in REOPENING_ACTIONS and other.id not in tick.changes.done_commands:
-            tick.changes.done_commands.append(other.id)
+        if other.id < cancel.id and other.action in REOPENING_ACTIONS and other.id not in tick.changes.commands.done:
+            tick.changes.commands.done.append(other.id)
             tick.state.quarantined_rows.pop((run.id, other.id), None)  # SQLite may reuse this ID for the next command.
             _record_audit_entry(tick, other, _WITHDRAWN_MESSAGE)
 

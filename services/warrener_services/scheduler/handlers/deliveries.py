@@ -100,7 +100,7 @@ def _drop_duplicates(tick: Tick, decoded: list[tuple[Delivery, MessageBody]]) ->
             if name in seen:
                 continue
             seen.add(name)  # The same message may arrive twice in one tick.
-            tick.changes.handled_messages.append((name, tick.now))
+            tick.changes.messages.handled.append((name, tick.now))
         fresh.append((delivery, body))
     return fresh
 

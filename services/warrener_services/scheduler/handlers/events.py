@@ -60,7 +60,7 @@ def handle_wakeups(tick: Tick) -> None:
         if row is not None and not tick.cpu.allows(row):
             is_postponed = True
             continue
-        tick.changes.done_wakeups.append(wakeup.id)
+        tick.changes.events.done_wakeups.append(wakeup.id)
         if row is not None and wakeup.reason == WakeReason.HAND_OVER:
             with tick.cpu.step(row):
                 _release_cache_lead(tick, row, wakeup.ticket)
@@ -193,14 +193,15 @@ def notify_event_processor(tick: Tick) -> bool:
         if row.templated:
             announce_expected_datasets(tick, row)
     occurrences = [
-        (*occurrence.schedule.partition("/")[::2], occurrence.logical_time) for occurrence in tick.changes.occurrences
+        (*occurrence.schedule.partition("/")[::2], occurrence.logical_time)
+        for occurrence in tick.changes.schedules.occurrences
     ]
     if updates := {
         (format_topic("runs", project, name), get_time_key(time))
         for project, name, time in (*tick.outbox.changed_runs, *occurrences)
     }:
         tick.add_inbox_item(InboxItemType.RUNS, "", dump_json(sorted(updates)))
-    if ended := [entry.deployed for entry in tick.changes.backfills if entry.finished_at]:
+    if ended := [entry.deployed for entry in tick.changes.schedules.backfills if entry.finished_at]:
         tick.add_inbox_item(
             InboxItemType.RUNS,
             "",
@@ -210,7 +211,7 @@ def notify_event_processor(tick: Tick) -> bool:
         tick.add_inbox_item(InboxItemType.RUNS, "", dump_json([(CACHE_WAIT, key) for key in sorted(keys)]))
     if tick.outbox.subscription_events:
         _save_subscription_events(tick, tick.outbox.subscription_events)
-    is_urgent = any(item.type not in _NON_URGENT_ITEM_TYPES for item in tick.changes.inbox_items)
+    is_urgent = any(item.type not in _NON_URGENT_ITEM_TYPES for item in tick.changes.events.inbox_items)
     if is_urgent and not tick.state.owns(EVENT_PROCESSOR_SHARD):
         tick.outbox.send_hint("wake", WakeupMessage(shards=[EVENT_PROCESSOR_SHARD], event_processor=True))
     is_signalled, tick.state.events.is_signalled = tick.state.events.is_signalled, False

@@ -76,14 +76,14 @@ def poll_database(tick: Tick) -> None:
         _iter_runnable_commands(tick, _with_quiet_intents(tick, pending, limit)),
         lambda command: (command.run, command.id),
     ):
-        if command.run in chunked or command.id in tick.changes.done_commands:
+        if command.run in chunked or command.id in tick.changes.commands.done:
             continue
         if (
             not tick.is_full
             and (command.run not in in_progress or _overtakes_rerun(tick, command))
             and _run_command(tick, command)
         ):
-            tick.changes.done_commands.append(command.id)
+            tick.changes.commands.done.append(command.id)
         else:
             in_progress.add(command.run)
             tick.runs.crash_points.append("scheduler.command-started")
@@ -93,7 +93,7 @@ def poll_database(tick: Tick) -> None:
     recall_overbooked(tick)
     poll_lost_sites(tick)
     is_page_full = limit in (len(accepted), len(pending)) or len(due) == due_limit
-    if (is_page_full and tick.cpu.retry_at is None) or tick.is_full or tick.changes.forwarded_commands:
+    if (is_page_full and tick.cpu.retry_at is None) or tick.is_full or tick.changes.commands.new:
         state.next_poll_at = tick.now  # There may be more work.
     elif any(not run.tasks and state.owns(run.shard) for run in tick.runs.new.values()):
         state.next_poll_at = tick.now  # Runs created in this tick were not yet visible to this poll.

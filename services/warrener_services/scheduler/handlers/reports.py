@@ -296,7 +296,7 @@ def _send_receipt(tick: Tick, message: ReportBatch, report: AttemptReport, *, ap
 
 def _record_stale_report(tick: Tick, message: ReportBatch, report: AttemptReport, reason: str) -> None:
     report_json = report.model_dump_json(exclude={"token"}, exclude_defaults=True)
-    tick.changes.stale_reports.append(
+    tick.changes.attempts.stale_reports.append(
         StaleReportRow(report.run, report.n, report.attempt, message.worker, reason, report_json[:16_384], tick.now)
     )
 

@@ -173,7 +173,7 @@ def _accept_run(
         return SubmissionResult(key=request.key, problems=[reason])
     tick.runs.add(run)
     if request.tags or request.note:
-        tick.changes.annotations += build_annotations(run.id, request.tags, request.note)
+        tick.changes.runs.annotations += build_annotations(run.id, request.tags, request.note)
     if _should_expand_now(tick, run):
         _start_expansion(tick, run, plan)
     return SubmissionResult(key=request.key, run=run.id, state=run.state)
@@ -246,6 +246,6 @@ def write_new_run_chunk(tick: Tick, run: RunRow, chunk: PlanChunk | RejectedPlan
         run.tasks = run.unfinished = chunk.total
     if chunk.is_last:
         tick.runs.transition(run, RunTransition.EXPAND)
-    tick.changes.new_items.extend(chunk.items)
+    tick.changes.maps.new_items.extend(chunk.items)
     tick.expand(run, chunk.tasks, chunk.needs)
     return chunk.is_last

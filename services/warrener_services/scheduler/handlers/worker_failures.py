@@ -137,7 +137,7 @@ def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: Instan
     crashes = tick.state.worker_crashes.setdefault(row.ref, [])
     crashes.append(crash)
     tick.state.crashed_instances.add(crash.instance_id)
-    tick.changes.worker_crashes.append(crash)
+    tick.changes.workers.crashes.append(crash)
     return crashes
 
 
@@ -157,7 +157,7 @@ def clear_instance_crashes(tick: Tick, instance_id: InstanceId) -> None:
         else:
             del state.worker_crashes[ref]
     if affected:
-        tick.changes.revived_workers.append(instance_id)
+        tick.changes.workers.revived.append(instance_id)
 
 
 def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:

@@ -150,7 +150,7 @@ def cancel_waiting_run(tick: Tick, run: RunRow, reason: str) -> None:
         tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
     else:
         withdraw_restart(tick, run)
-    tick.changes.audit_entries.append(AuditEntry(run.id, "cancel", tick.now, reason=reason))
+    tick.changes.commands.audit_entries.append(AuditEntry(run.id, "cancel", tick.now, reason=reason))
 
 
 def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
@@ -163,15 +163,15 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
     """
     for command in tick.tx.commands.list_by_run(run.id):
         is_deferred = command.deferred or command.id in tick.deferred_commands
-        if command.id not in tick.changes.done_commands and (
+        if command.id not in tick.changes.commands.done and (
             is_deferred or (command.id < before and command.action in REOPENING_ACTIONS)
         ):
-            tick.changes.done_commands.append(command.id)
+            tick.changes.commands.done.append(command.id)
             tick.state.quarantined_rows.pop(
                 (run.id, command.id), None
             )  # SQLite may reuse this ID for the next command.
             problem = "the run was cancelled while it waited to restart"
-            tick.changes.audit_entries.append(
+            tick.changes.commands.audit_entries.append(
                 AuditEntry(run.id, command.action, tick.now, command.actor, command.reason, command.detail, problem)
             )
     tick.runs.unqueue(run)
@@ -296,7 +296,7 @@ class OriginSlots:
         self._waiting = defaultdict[str, dict[str, list[RunId]]](dict)
         stored = tick.tx.schedules.list_origin_slots(names)
         granted = {slot.run for slot in stored if slot.is_granted}
-        granted |= {new_command.run for new_command in tick.changes.forwarded_commands if new_command.action == "admit"}
+        granted |= {new_command.run for new_command in tick.changes.commands.new if new_command.action == "admit"}
         origins = {slot.run: (slot.schedule, slot.origin) for slot in stored}
         waits_for = {slot.run: slot.waits_for for slot in stored}
         priorities = {slot.run: slot.queue_priority or 0 for slot in stored}
@@ -338,7 +338,7 @@ class OriginSlots:
                 if tick.state.owns(run.shard):
                     _check_key(tick, tick.runs.get_current(run))
                 else:
-                    tick.changes.forwarded_commands.append(NewRunCommand(run.id, "admit", tick.now))
+                    tick.changes.commands.new.append(NewRunCommand(run.id, "admit", tick.now))
                     tick.outbox.wake(run.shard)
 
 
@@ -397,9 +397,9 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
         if other.blocked:
             cancel_waiting_run(tick, other, reason)
         elif other.state != RunState.CANCELLING and all(
-            new_command[:2] != (other.id, "cancel") for new_command in tick.changes.forwarded_commands
+            new_command[:2] != (other.id, "cancel") for new_command in tick.changes.commands.new
         ):
-            tick.changes.forwarded_commands.append(NewRunCommand(other.id, "cancel", tick.now, reason))
+            tick.changes.commands.new.append(NewRunCommand(other.id, "cancel", tick.now, reason))
             tick.state.schedule_poll(tick.now)
     return [other for other in waiting if other.state not in FINAL_RUN_STATES]
 

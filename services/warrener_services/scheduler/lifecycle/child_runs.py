@@ -91,7 +91,7 @@ def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool 
     """Send a command that applies a task's current priority and deadline to its child run."""
     if (child := _find_active_child(tick, row)) is not None:
         detail = dump_json({"priority": _get_child_priority(tick, row)} if with_priority else {})
-        tick.changes.forwarded_commands.append(
+        tick.changes.commands.new.append(
             NewRunCommand(child.id, "change", tick.now, "its parent task was changed", detail)
         )
         tick.state.schedule_poll(tick.now)
@@ -201,7 +201,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     tick.runs.save_definition(definition)
     tick.runs.add(child)
     if row.base_urgency is not None:
-        tick.changes.forwarded_commands.append(NewRunCommand(child.id, "inherit_urgency", tick.now))
+        tick.changes.commands.new.append(NewRunCommand(child.id, "inherit_urgency", tick.now))
     # This comes first, because the child's tasks share the slot that the parent task takes.
     _defer_to_child(tick, row, child)
     if is_large_plan(plan):
@@ -331,8 +331,8 @@ def _find_active_child(tick: Tick, row: TaskRow) -> RunRow | None:
 
 def _list_pending_actions(tick: Tick, child: RunRow) -> list[CommandAction]:
     """Return the actions of a run's pending commands, oldest first."""
-    stored = [entry for entry in tick.tx.commands.list_by_run(child.id) if entry.id not in tick.changes.done_commands]
-    commands: list[RunCommand | NewRunCommand] = [*stored, *tick.changes.forwarded_commands]
+    stored = [entry for entry in tick.tx.commands.list_by_run(child.id) if entry.id not in tick.changes.commands.done]
+    commands: list[RunCommand | NewRunCommand] = [*stored, *tick.changes.commands.new]
     return [entry.action for entry in commands if entry.run == child.id]
 
 
@@ -347,5 +347,5 @@ def _request_cancel(tick: Tick, child: RunRow, reason: str | None, detail: str |
 def _request_command(
     tick: Tick, child: RunRow, action: CommandAction, reason: str | None, detail: str | None = None
 ) -> None:
-    tick.changes.forwarded_commands.append(NewRunCommand(child.id, action, tick.now, reason, detail))
+    tick.changes.commands.new.append(NewRunCommand(child.id, action, tick.now, reason, detail))
     tick.state.schedule_poll(tick.now)

@@ -289,7 +289,7 @@ def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
         build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, latest_deadline=latest_deadline)
         for task in plan.tasks
     ]
-    tick.changes.new_items.extend(item for task in plan.tasks if task.items for item in build_item_rows(run, task))
+    tick.changes.maps.new_items.extend(item for task in plan.tasks if task.items for item in build_item_rows(run, task))
     tick.expand(run, rows, needs)
 
 

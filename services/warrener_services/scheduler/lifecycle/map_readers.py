@@ -117,7 +117,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     except ValueError as error:
         tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=f"{format_name(before.read)}: {error}")
         return
-    tick.changes.new_items.append(MapItemsRow(row.run, row.n, before.item_count, items))
+    tick.changes.maps.new_items.append(MapItemsRow(row.run, row.n, before.item_count, items))
     if after.is_complete:
         tick.transition(
             row, Transition.SUCCEED, output=dump_json({"lines": after.item_count}), cause=None, message=None

@@ -143,10 +143,14 @@ def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> N
     rows = [MapItemsRow(run, n, first, text) for first, text in chunks]
     removed = {*tick.tx.maps.list_chunk_starts(TaskRef(run, n))} - {row.first for row in rows}
     if tick.get_changed(TaskRef(run, n)) is not None:  # This tick may already have saved a different list.
-        tick.changes.new_items[:] = [chunk for chunk in tick.changes.new_items if chunk.n != n or chunk.run != run]
-        tick.changes.removed_items[:] = [chunk for chunk in tick.changes.removed_items if chunk[:2] != (run, n)]
-    tick.changes.removed_items.extend((run, n, first) for first in removed)
-    tick.changes.new_items.extend(rows)
+        tick.changes.maps.new_items[:] = [
+            chunk for chunk in tick.changes.maps.new_items if chunk.n != n or chunk.run != run
+        ]
+        tick.changes.maps.removed_items[:] = [
+            chunk for chunk in tick.changes.maps.removed_items if chunk[:2] != (run, n)
+        ]
+    tick.changes.maps.removed_items.extend((run, n, first) for first in removed)
+    tick.changes.maps.new_items.extend(rows)
 
 
 def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
@@ -401,7 +405,7 @@ def _start_following_item(
     row.unmet_needs = 1
     active_map.row.created += 1
     tick.insert(row)
-    tick.changes.needs.append((row.run, upstream.n, row.n, None))
+    tick.changes.tasks.new_needs.append((row.run, upstream.n, row.n, None))
     if upstream.state in FINAL_TASK_STATES:
         tick.finished_upstream_items.append((upstream, row))
         return
@@ -476,7 +480,7 @@ def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None =
     if not active_map.items_offset <= row.created < active_map.items_offset + len(active_map.items):
         ref = row.ref if source_map is None else TaskRef(row.run, source_map)
         # The database may still hold the previous list.
-        is_new = any((chunk.run, chunk.n) == ref for chunk in tick.changes.new_items)
+        is_new = any((chunk.run, chunk.n) == ref for chunk in tick.changes.maps.new_items)
         if is_new or (chunk := tick.tx.maps.get_item_chunk(ref, row.created)) is None:
             tick.postponed_maps.add(row.ref)
             return False

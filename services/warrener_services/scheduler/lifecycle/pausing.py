@@ -134,11 +134,11 @@ def _emit_pause_event(tick: Tick, run: RunRow) -> None:
 def _forward_to_children(tick: Tick, run: RunRow, action: CommandAction) -> None:
     """Send the same pause or resume command to a run's child runs."""
     # Runs with a pending command may be about to restart.
-    commanded = tick.runs.read_many({command.run for command in tick.changes.forwarded_commands})
+    commanded = tick.runs.read_many({command.run for command in tick.changes.commands.new})
     new = [child.id for child in (*tick.runs.new.values(), *commanded.values()) if child.parent == run.id]
     children = dict.fromkeys((*tick.tx.runs.list_active_children(run.id), *new))
     reason = f"its parent run was {action}d"
-    tick.changes.forwarded_commands += [NewRunCommand(child, action, tick.now, reason) for child in children]
+    tick.changes.commands.new += [NewRunCommand(child, action, tick.now, reason) for child in children]
     tick.state.schedule_poll(tick.now)
 
 

@@ -42,11 +42,11 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
         )
     tick.state.maps.invalidate_templates(run.id)
     if not detail:
-        tick.changes.forwarded_commands += [
+        tick.changes.commands.new += [
             NewRunCommand(child, "inherit_urgency", tick.now) for child in tick.tx.runs.list_active_children(run.id)
         ]
     if "only" not in detail and numbers[-1] < tick.tx.maps.get_last_task_number(run.id):
-        tick.changes.forwarded_commands.append(
+        tick.changes.commands.new.append(
             NewRunCommand(run.id, "inherit_urgency", tick.now, detail=dump_json({"first": numbers[-1] + 1}))
         )
     return True
@@ -58,7 +58,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
     if any(
         row.base_urgency is not None or row.policy.uses_events for row in rows
     ) or tick.tx.events.inherited_urgencies.get(names):
-        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "inherit_urgency", tick.now))
+        tick.changes.commands.new.append(NewRunCommand(run.id, "inherit_urgency", tick.now))
         tick.state.schedule_poll(tick.now)
 
 

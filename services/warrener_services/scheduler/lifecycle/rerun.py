@@ -397,7 +397,7 @@ def reopen_tasks(
         _restart_task(tick, rows[n], has_needs=n in unmet)
     refresh_inherited_urgency(tick, run, rows.values())
     unpin_if_site_lost(tick, run, rows.values())
-    tick.changes.cleared_crash_counts.append(run.id)
+    tick.changes.workers.cleared_crash_counts.append(run.id)
 
 
 def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:

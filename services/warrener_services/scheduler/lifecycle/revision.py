@@ -316,7 +316,7 @@ def apply_latest_specs(
     Returns:
         The maps that got a new spec here, plus those in `fresh`.
     """
-    audit_entries = [*tick.tx.commands.list_audit_entries(run.id), *tick.changes.audit_entries]
+    audit_entries = [*tick.tx.commands.list_audit_entries(run.id), *tick.changes.commands.audit_entries]
     is_changed = any(
         entry.run == run.id and entry.problem is None and _is_revision_entry(entry) for entry in audit_entries
     )
@@ -428,10 +428,10 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
     old, new = {edge[:2]: edge[2] for edge in before.needs}, {edge[:2]: edge[2] for edge in after.needs}
     # This is the second revision in this tick. `before` has the committed edges, so drop the first revision's changes.
     if run.id in tick.revised_edges:
-        tick.changes.removed_needs[:] = [edge for edge in tick.changes.removed_needs if edge[0] != run.id]
-        tick.changes.revised_needs[:] = [edge for edge in tick.changes.revised_needs if edge[0] != run.id]
-    tick.changes.removed_needs.extend((run.id, *edge) for edge in old.keys() - new.keys())
-    tick.changes.revised_needs.extend(
+        tick.changes.tasks.removed_needs[:] = [edge for edge in tick.changes.tasks.removed_needs if edge[0] != run.id]
+        tick.changes.tasks.revised_needs[:] = [edge for edge in tick.changes.tasks.revised_needs if edge[0] != run.id]
+    tick.changes.tasks.removed_needs.extend((run.id, *edge) for edge in old.keys() - new.keys())
+    tick.changes.tasks.revised_needs.extend(
         (run.id, *edge, on) for edge, on in new.items() if edge not in old or old[edge] != on
     )
     followers: dict[int, list[tuple[str | None, TaskRow]]] = defaultdict(list)

@@ -107,7 +107,7 @@ def propagate_task_results(tick: Tick) -> None:
 
 def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool) -> None:
     """Queue a command that cancels a run's unstarted tasks in batches, and its running tasks if `include_running`."""
-    tick.changes.forwarded_commands.append(
+    tick.changes.commands.new.append(
         NewRunCommand(run.id, "halt", tick.now, reason, CANCEL_ALL_DETAIL if include_running else None)
     )
     if run.on_failure is not None and not run.on_failure.startswith(HALTED_PREFIX):

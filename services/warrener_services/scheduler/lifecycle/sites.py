@@ -222,7 +222,7 @@ _REKEY_BATCH_SIZE = 2_000
 
 def request_rekey(tick: Tick, run: RunId) -> None:
     """Request new scheduling keys for a run's ready tasks, because what blocks their queues no longer applies."""
-    tick.changes.forwarded_commands.append(NewRunCommand(run, "rekey", tick.now))
+    tick.changes.commands.new.append(NewRunCommand(run, "rekey", tick.now))
     tick.state.schedule_poll(tick.now)
 
 
@@ -237,7 +237,7 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         ):
             tick.update_task(row, scheduling_key=scheduling_key)
     if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):
-        tick.changes.forwarded_commands.append(
+        tick.changes.commands.new.append(
             NewRunCommand(run.id, "rekey", tick.now, detail=str(first + _REKEY_BATCH_SIZE))
         )
     return True

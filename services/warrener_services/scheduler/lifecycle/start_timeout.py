@@ -51,7 +51,7 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
 def _has_started(tick: Tick, row: TaskRow) -> bool:
     if row.attempt <= (row.state is TaskState.DISPATCHED):  # There is no earlier attempt.
         return False
-    attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts)
+    attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts.ended)
     return any(
         attempt.started_at or attempt.transition == Transition.SUCCEED
         for attempt in attempts

@@ -106,7 +106,7 @@ def _iter_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterato
 def _iter_new_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
     found = [
         (upstream, condition, TaskRef(run, n))
-        for run, upstream, n, condition in tick.changes.needs
+        for run, upstream, n, condition in tick.changes.tasks.new_needs
         if run in tick.expanded and TaskRef(run, upstream) in finished
     ]
     stored = tick.tx.tasks.load([ref for _, _, ref in found if tick.get_changed(ref) is None])

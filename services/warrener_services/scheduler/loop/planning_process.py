@@ -11,7 +11,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from typing import Protocol
 
 from warrener.core.errors import FencedError, UnavailableError, describe_error
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.store import open_store
 from warrener_services.scheduler.state.runs import ExpansionChunk
 

@@ -38,7 +38,8 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.core.ids import new_token
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, MessageChanges
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.db.rows.workers import WORKER_TABLE_SHARD
 from warrener.messages.base import encode
@@ -243,7 +244,7 @@ class SchedulerService:
             log.warning("timed out waiting for broker confirmations, outbox messages will be resent")
         crash_point("scheduler.releasing-shards")
         sent = publisher.take_confirmed(force=True)
-        await self._store.apply(lambda _: (None, ChangeSet(sent_message_ids=sent)))
+        await self._store.apply(lambda _: (None, ChangeSet(messages=MessageChanges(sent_ids=sent))))
         log.info("rebalancing shards")
 
     async def _wait_for_shards(self) -> dict[int, int]:
@@ -306,7 +307,7 @@ class SchedulerService:
         epochs = dict(self._leases.epochs)
 
         def work(tx: Transaction) -> Sequence[Message]:
-            tx.write(ChangeSet(sent_message_ids=sent))
+            tx.write(ChangeSet(messages=MessageChanges(sent_ids=sent)))
             return tx.messages.list_unsent(epochs, OUTBOX_BATCH_SIZE)
 
         return await self._store.transact(work)

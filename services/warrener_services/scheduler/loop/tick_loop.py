@@ -29,7 +29,8 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.core.ids import RunId
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet
 from warrener_services.scheduler.engine import SchedulerEngine, TickEffects
 from warrener_services.scheduler.handlers.deliveries import HINT_KINDS, split_reports
 from warrener_services.scheduler.loop.crash_points import crash_point

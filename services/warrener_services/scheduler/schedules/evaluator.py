@@ -154,10 +154,10 @@ class ScheduleEvaluator:
 
     def _cancel_active_runs(self, reason: str) -> None:
         tick = self._tick
-        cancelled = {command.run for command in tick.changes.forwarded_commands if command.action == "cancel"}
+        cancelled = {command.run for command in tick.changes.commands.new if command.action == "cancel"}
         for name, run in sorted(tick.runs.read_many({*self._active_runs} - cancelled).items()):
             if run.state != RunState.CANCELLING:  # A second cancellation would also stop the run's `finally` tasks.
-                tick.changes.forwarded_commands.append(NewRunCommand(name, "cancel", self._now, reason))
+                tick.changes.commands.new.append(NewRunCommand(name, "cancel", self._now, reason))
                 tick.state.schedule_poll(self._now)
 
     def _start_waiting(self) -> datetime | None:

@@ -54,9 +54,11 @@ def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
     names = [*dict.fromkeys(filter(None, chain(*zip_longest(due, refreshes.values()))))]
     rows = tick.tx.schedules.load(names) if names else {}
     postponed = _evaluate_schedules(tick, [rows[name] for name in names if name in rows]) if rows else set()
-    tick.changes.done_refreshes += [refresh_id for refresh_id, name in refreshes.items() if name not in postponed]
+    tick.changes.schedules.done_refreshes += [
+        refresh_id for refresh_id, name in refreshes.items() if name not in postponed
+    ]
     if postponed or is_page_full:
-        return tick.now if tick.changes.schedules or tick.cpu.retry_at is None else tick.cpu.retry_at
+        return tick.now if tick.changes.schedules.updated or tick.cpu.retry_at is None else tick.cpu.retry_at
     return min(filter(None, {**upcoming, **{name: row.due_at for name, row in rows.items()}}.values()), default=None)
 
 
@@ -74,9 +76,9 @@ def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
             with tick.cpu.step(row.deployed):
                 _evaluate_schedule(batch, row, backfills[row.name])
             if _get_schedule_progress(row) != before:
-                tick.changes.schedules.append(row)
+                tick.changes.schedules.updated.append(row)
     tick.current_row = None
-    tick.changes.occurrences += batch.occurrences.values()
+    tick.changes.schedules.occurrences += batch.occurrences.values()
     return postponed
 
 
@@ -91,7 +93,7 @@ def _evaluate_schedule(batch: OccurrenceBatch, row: ScheduleRow, backfills: Sequ
     else:
         moments.append(ScheduleEvaluator(batch, row, load_schedule(row.deployed.rule)).evaluate())
     moments += [advance_backfill(batch, row, backfill) for backfill in backfills]
-    tick.changes.backfills += backfills
+    tick.changes.schedules.backfills += backfills
     row.due_at = min(filter(None, moments), default=None)
 
 
@@ -135,7 +137,7 @@ def _cancel_expired_run(tick: Tick, run: RunRow, reason: str) -> None:
     if run.state == RunState.CANCELLING:
         return
     if tick.is_full or not handle_command(tick, RunCommand(0, run.id, "cancel", reason)):
-        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "cancel", tick.now, reason))
+        tick.changes.commands.new.append(NewRunCommand(run.id, "cancel", tick.now, reason))
         tick.state.schedule_poll(tick.now)
 
 
@@ -167,7 +169,7 @@ def request_schedule_refreshes(tick: Tick) -> None:
     state = tick.state
     ended = {run.origin_schedule for run in tick.runs.ended if run.origin is not None}
     if names := ended | tick.runs.schedules_to_refresh:
-        tick.changes.schedule_refreshes = [
+        tick.changes.schedules.refreshes = [
             (get_schedule_shard(name, tick.config.shards), name) for name in sorted(names)
         ]
         state.next_schedule_poll_at, state.is_schedule_due = (

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from warrener.core.ids import RunId
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.runs import RunRow

@@ -24,7 +24,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple, Protocol
 
 from warrener.core.cpu_limit import LONG_S, MAX_STEP_S, CpuClock, CpuLimit
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.state.scheduler_state import CpuUsage

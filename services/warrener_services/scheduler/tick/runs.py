@@ -17,7 +17,8 @@ from warrener.core.run_states import (
     choose_final_transition,
 )
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener.db.rows.tasks import TaskRow

@@ -16,7 +16,7 @@ import json
 import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -32,7 +32,8 @@ from warrener.core.task_states import (
     apply_transition,
     can_transition,
 )
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow
 from warrener.db.rows.events import InboxItemRow, InboxItemType
 from warrener.db.rows.maps import MapRow
@@ -327,7 +328,7 @@ class Tick:
     ) -> None:  # fmt: skip
         """Record a failed attempt, and schedule a retry after a delay."""
         self.record_attempt(row, Transition.RETRY, cause, message, exit_code, worker=worker)
-        self.retried[row.ref] = self.changes.attempts[-1]
+        self.retried[row.ref] = self.changes.attempts.ended[-1]
         self.transition(
             row, Transition.RETRY, due_at=self.now + delay, tries=row.tries + 1, worker=None, instance_id=None,
             dispatched_at=None, started_at=None, cause=cause, message=message, exit_code=exit_code,
@@ -346,7 +347,7 @@ class Tick:
         """Add a task's current attempt to the history, before the task gets another attempt."""
         if transition is not Transition.REQUEUE:
             row.requeues = 0
-        self.changes.attempts.append(
+        self.changes.attempts.ended.append(
             AttemptRow(
                 row.run,
                 row.n,
@@ -386,27 +387,24 @@ class Tick:
 
     def merge_changes(self, changes: ChangeSet) -> None:
         """Add a chunk of changes, which background planning computed for a finished run, to this tick."""
-        for change in changes.tasks:
+        for change in changes.tasks.updated:
             self._changed[change.row.ref] = change
             self.state.schedule_poll(change.row.due_at)
-        for entry in changes.new_maps:
+        for entry in changes.maps.new:
             self.save_map(entry, is_new=True)
-        for entry in changes.maps:
+        for entry in changes.maps.updated:
             self.save_map(entry)
-        for entry in (*changes.new_maps, *changes.maps):
+        for entry in (*changes.maps.new, *changes.maps.updated):
             if entry.is_open:
                 self.state.maps.add(ActiveMap(entry))
-        for name in (
-            "new_items",
-            "removed_items",
-            "attempts",
-            "alerts",
-            "forwarded_commands",
-            "audit_entries",
-            "cleared_crash_counts",
-            "inbox_items",
-        ):
-            getattr(self.changes, name).extend(getattr(changes, name))
+        self.changes.maps.new_items += changes.maps.new_items
+        self.changes.maps.removed_items += changes.maps.removed_items
+        self.changes.attempts.ended += changes.attempts.ended
+        self.changes.commands.new += changes.commands.new
+        self.changes.commands.audit_entries += changes.commands.audit_entries
+        self.changes.workers.cleared_crash_counts += changes.workers.cleared_crash_counts
+        self.changes.events.inbox_items += changes.events.inbox_items
+        self.changes.alerts += changes.alerts
 
     def list_cancellable_tasks(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
         """Return the cancellable tasks among `stored`, plus the run's ready, in-flight and new tasks that it may lack.
@@ -436,7 +434,7 @@ class Tick:
         """
         self.runs.mark_dirty(run)
         self.expanded.add(run.id)
-        self.changes.needs.extend(needs)
+        self.changes.tasks.new_needs.extend(needs)
         for row in tasks:
             self._new_tasks[row.ref] = row
             if not row.unmet_needs and (row.templated or row.policy.has_start_gate):
@@ -465,7 +463,9 @@ class Tick:
 
     def get_item_chunk(self, ref: TaskRef, position: int) -> tuple[int, list[Json]]:
         """Return the start index and the items of the chunk of a map's list that contains `position`."""
-        new = [chunk for chunk in self.changes.new_items if (chunk.run, chunk.n) == ref and chunk.first <= position]
+        new = [
+            chunk for chunk in self.changes.maps.new_items if (chunk.run, chunk.n) == ref and chunk.first <= position
+        ]
         chunk = new[-1] if new else self.tx.maps.get_item_chunk(ref, position)
         assert chunk is not None, "the map's item list must contain this position"
         return chunk.first, parse_item_chunk(chunk.items)
@@ -538,7 +538,7 @@ class Tick:
 
     def add_inbox_item(self, item_type: InboxItemType, subject: str, body: str = "") -> None:
         """Send an item to the event processor's inbox when this tick commits."""
-        self.changes.inbox_items.append(InboxItemRow(0, item_type, subject, body, self.now))
+        self.changes.events.inbox_items.append(InboxItemRow(0, item_type, subject, body, self.now))
 
     def flush_pending_alerts(self) -> None:
         """Raise the alerts for rows that were quarantined or unreadable since the last tick."""
@@ -547,7 +547,7 @@ class Tick:
 
     def dead_letter(self, message: DeadLetterRow) -> None:
         """Store an unprocessable message as a dead letter, and raise an alert."""
-        self.changes.dead_letters.append(message)
+        self.changes.messages.dead_letters.append(message)
         self.state.has_new_dead_letters = True
         self.alert(build_dead_letter_alert(message))
 
@@ -575,27 +575,28 @@ class Tick:
         self.state.cache_runs(self.runs.new.values())
         self.state.cache_runs(self.runs.changed.values())
         self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
-        return replace(
-            self.changes,
-            epochs=self._collect_epochs(),
-            definitions=list(self.runs.definitions.values()),
-            new_runs=list(self.runs.new.values()),
-            new_tasks=list(self._new_tasks.values()),
-            new_maps=list(self._new_maps.values()),
-            maps=list(self._maps.values()),
-            runs=list(self.runs.changed.values()),
-            tasks=list(self._changed.values()),
-            outbox_messages=self.outbox.reliable,
-            sent_message_ids=sent,
-            deferred_commands=[
-                entry for entry in self.deferred_commands.items() if entry[0] not in self.changes.done_commands
-            ],
-            logs=list(self.log_chunks.values()),
-            usage=list(self.usage.values()),
-            stale_reports=self.state.cap_stale_reports(self.changes.stale_reports),
-            quarantines=[entry for _, entry in sorted(self.quarantines.items()) if entry is not None],
-            cleared_quarantines=[host for host, entry in sorted(self.quarantines.items()) if entry is None],
-        )
+        changes = self.changes
+        changes.epochs = self._collect_epochs()
+        changes.runs.definitions = list(self.runs.definitions.values())
+        changes.runs.new = list(self.runs.new.values())
+        changes.tasks.new = list(self._new_tasks.values())
+        changes.maps.new = list(self._new_maps.values())
+        changes.maps.updated = list(self._maps.values())
+        changes.runs.updated = list(self.runs.changed.values())
+        changes.tasks.updated = list(self._changed.values())
+        changes.messages.outgoing = self.outbox.reliable
+        changes.messages.sent_ids = sent
+        changes.commands.deferred = [
+            entry for entry in self.deferred_commands.items() if entry[0] not in self.changes.commands.done
+        ]
+        changes.attempts.logs = list(self.log_chunks.values())
+        changes.attempts.usage = list(self.usage.values())
+        changes.attempts.stale_reports = self.state.cap_stale_reports(self.changes.attempts.stale_reports)
+        changes.workers.quarantines = [entry for _, entry in sorted(self.quarantines.items()) if entry is not None]
+        changes.workers.cleared_quarantines = [
+            host for host, entry in sorted(self.quarantines.items()) if entry is None
+        ]
+        return changes
 
     def _collect_epochs(self) -> dict[int, int]:
         """Return the epochs of the shards that this tick writes to or replies for."""

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.core.errors import NotFoundError
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
@@ -98,7 +98,9 @@ async def test_map_item_not_yet_created_is_explained_by_its_map(
     for name in ("a[0]", "whole[3]", "other[0]"):
         with pytest.raises(NotFoundError):
             await explain_task(run, name, gateway)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "pause", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "pause", harness.now)])))
+    )
     harness.advance(seconds=1)
     assert "Its run has been paused since" in (await explain_task(run, "m[2]", gateway)).explanation
 
@@ -108,7 +110,9 @@ async def test_finished_run_explanation_mentions_pending_retry_command(
 ) -> None:
     run = submit_run(harness, {"a": call()})
     finish_call(harness, call_worker, "a", code=1)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     assert (await explain_run(run, gateway)).explanation.startswith("It will resume when a scheduler")
 
 

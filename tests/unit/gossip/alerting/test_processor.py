@@ -22,7 +22,7 @@ from warrener.broker.memory import MemoryBroker
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore

@@ -10,7 +10,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
@@ -56,7 +56,9 @@ def test_grown_timeout_survives_restart_and_is_reset_by_manual_retry(
     harness.add_workers(worker)
     assert fail(harness, worker, FailureCause.TIMEOUT) == 300
     assert harness.get_task(run).state is TaskState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=1)
     assert fail(harness, worker, FailureCause.TIMEOUT) == 60
 

@@ -18,7 +18,8 @@ from warrener.core.errors import FencedError
 from warrener.core.ids import RunId
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet, Store, Transaction
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import TaskChange, TaskRow
 from warrener.scheduling.limits import LimitAllocation, parse_limit_uses
@@ -122,7 +123,7 @@ class SharedLimitModel:
             return
         one.rows.append(row)
         one.limits.count(row.limits, 1)
-        self._write(one, ChangeSet(epochs=one.epochs, new_tasks=[row]))
+        self._write(one, ChangeSet(epochs=one.epochs, tasks=TaskChanges(new=[row])))
 
     def _end(self, one: Scheduler) -> None:
         if not one.rows:
@@ -131,7 +132,9 @@ class SharedLimitModel:
         row.state, row.finished_at = TaskState.SUCCEEDED, NOW
         one.limits.count(row.limits, -1)
         epochs = {row.shard: one.epochs.get(row.shard, -1)}
-        self._write(one, ChangeSet(epochs=epochs, tasks=[TaskChange(row, TaskState.RUNNING, row.attempt)]))
+        self._write(
+            one, ChangeSet(epochs=epochs, tasks=TaskChanges(updated=[TaskChange(row, TaskState.RUNNING, row.attempt)]))
+        )
 
     def _write(self, one: Scheduler, changes: ChangeSet) -> None:
         try:

@@ -8,7 +8,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import FailureCause
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.control import MemberInfo, MembershipUpdate, WakeupMessage
 from warrener.messages.reports import AttemptOutcome
@@ -29,7 +29,9 @@ def test_run_cancelled_before_expansion_finishes_as_cancelled(
 def test_run_cancelled_before_expansion_can_be_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = insert_run(harness, {"a": call()})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     harness.advance(seconds=2)
     assert harness.last_dispatch().run == run
@@ -39,7 +41,9 @@ def test_cancel_command_applies_to_run_expanded_in_same_tick(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = insert_run(harness, {"a": call(), "b": job(needs=["a"])})
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.get_run(run).state == RunState.CANCELLED
     assert set(harness.get_states(run).values()) == {TaskState.CANCELLED}
@@ -92,7 +96,7 @@ def test_cancel_reason_is_recorded_on_each_task(harness: SchedulerHarness, worke
     for one in (run, waiting):
         harness.transact(
             lambda tx, one=one: tx.write(
-                ChangeSet(forwarded_commands=[NewRunCommand(one, "cancel", harness.now, "a wrong sample")])
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(one, "cancel", harness.now, "a wrong sample")]))
             )
         )
     harness.advance(seconds=2)
@@ -169,7 +173,9 @@ def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness,
     harness.deliver(call_worker.report(harness.last_dispatch("a"), output=7))
     harness.deliver(call_worker.report(harness.last_dispatch("b"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "b": TaskState.DISPATCHED, "c": TaskState.WAITING}
     again = harness.last_dispatch("b")
@@ -183,6 +189,8 @@ def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness,
 
 def test_running_run_is_not_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.get_task(run).attempt == 1

@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, m
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.kinds import TaskKind
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, WorkerChanges
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.heartbeats import EndedInstance
 from warrener.messages.reports import AttemptOutcome
@@ -83,7 +83,9 @@ def test_host_failure_recorded_since_last_heartbeat_covers_worker_death(
     harness.add_workers(worker)
     harness.start_job(worker)
     by_another_scheduler = record_host_failure(None, "w", "its worker w died", harness.now + timedelta(seconds=after_s))
-    run_sync(harness.store.apply(lambda _: (None, ChangeSet(quarantines=[by_another_scheduler]))))
+    run_sync(
+        harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[by_another_scheduler]))))
+    )
     harness.expire_other_workers(other_worker)
     assert [
         penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
@@ -139,7 +141,7 @@ def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarne
     harness.add_workers(worker)
     _, grant = harness.start_job(worker)
     earlier = record_host_failure(None, "meadow", "its disk is full", harness.now - timedelta(seconds=1))
-    run_sync(harness.store.apply(lambda _: (None, ChangeSet(quarantines=[earlier]))))
+    run_sync(harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[earlier])))))
     harness.advance(seconds=15)
     come_back(harness, "w", "b2", "b1", grant)
     assert [

@@ -18,7 +18,7 @@ from tests.support.scheduler_harness import (
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.heartbeats import EndedInstance
 from warrener.messages.reports import AttemptOutcome, Claim
@@ -63,7 +63,9 @@ def test_manual_retry_of_poison_task_resets_crash_count(harness: SchedulerHarnes
     run = harness.submit({"a": job()})
     for number in (1, 2, 3):
         die_with(harness, "a", number, alive=other_worker)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=1)
     assert [alert.resolved for alert in harness.alerts if alert.kind == "task-poison"] == [False, True]
     for number in (4, 5):

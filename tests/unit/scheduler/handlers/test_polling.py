@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.ids import TaskRef
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.handlers import polling
@@ -18,7 +18,9 @@ def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: 
     run = harness.submit({"a": call()})
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now) for what in ("pause", "resume")])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now) for what in ("pause", "resume")])
+            )
         )
     )
     first, _ = harness.transact(lambda tx: tx.commands.list_by_run(run))

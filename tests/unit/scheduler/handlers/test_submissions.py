@@ -7,7 +7,8 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, run_sync
 from warrener.broker.base import MAX_BODY_BYTES, Delivery
 from warrener.core.run_states import RunState
-from warrener.db.base import ChangeSet, Transaction
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.messages.base import decode
 from warrener.messages.control import WakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitReply

@@ -21,7 +21,7 @@ from warrener.api.schedules import BackfillRequest, DeployRequest, TriggerReques
 from warrener.core.errors import ConflictError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.runs import RunFilter, RunRow
@@ -237,7 +237,9 @@ def test_concurrent_reruns_distinguish_queued_refused_and_restarted_runs() -> No
     events_harness = EventsHarness()
     failed = failed_runs(events_harness, 3, KEYED)
     events_harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(failed[0], "rerun", events_harness.now)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(failed[0], "rerun", events_harness.now)]))
+        )
     )  # Another user's retry arrives first.
 
     async def rerun_all() -> list[Any]:
@@ -289,7 +291,9 @@ def test_run_holds_concurrency_key_while_being_reopened_in_chunks(monkeypatch: p
     events_harness.finish_attempts(cause="exit")
     with force_chunking(monkeypatch):
         events_harness.transact(
-            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(large, "rerun", events_harness.now)]))
+            lambda tx: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(large, "rerun", events_harness.now)]))
+            )
         )
         events_harness.advance(seconds=1)
         assert events_harness.get_run(large).is_reopening
@@ -366,7 +370,7 @@ def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
     imported = [*cluster.first_scheduler.transact(lambda tx: tx.runs.list(RunFilter()))]
     for run in imported:  # Simulate runs imported from the archive of an installation where a schedule started them.
         run.origin = ""
-    cluster.first_scheduler.transact(lambda tx: tx.write(ChangeSet(runs=imported)))
+    cluster.first_scheduler.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=imported))))
 
     for run in imported:
         cluster.send_command(run.id, "rerun")

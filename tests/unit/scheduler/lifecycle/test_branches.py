@@ -8,7 +8,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
 from warrener.core.run_states import RunState
 from warrener.core.task_states import SkipReason, TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
@@ -177,7 +177,9 @@ def test_retry_reopens_and_rerenders_tasks_downstream_of_failure(
     succeed(harness, call_worker, "after")
     succeed(harness, call_worker, "mend")
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {
         "a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED, "after": TaskState.WAITING, "mend": TaskState.WAITING,

@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -58,7 +58,9 @@ def test_failed_item_fails_its_successors_and_retry_runs_only_those(
     assert {states[name] for name in ("cut[0]", "put[0]", "cut", "put", "all")} == {TaskState.UPSTREAM_FAILED}
     assert harness.get_task(run, 3).message == "it needs get, which has failed"
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     dispatches = len(harness.dispatches)
     for name in ("get[0]", "cut[0]", "put[0]"):
@@ -129,7 +131,9 @@ def test_merge_runs_after_operator_skips_failed_item(harness: SchedulerHarness, 
         finish_call(harness, call_worker, name, output=1)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get[0]"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get[0]"]}')])
+            )
         )
     )
     harness.advance(seconds=2)
@@ -157,7 +161,9 @@ def test_whole_chain_can_start_after_upstream_item_has_failed(
     # Pausing and resuming makes the items of both downstream maps start in the same tick.
     for what in ("pause", "resume"):
         harness.transact(
-            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+            lambda tx, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+            )
         )  # type: ignore[misc]
         harness.advance(seconds=1)
         if what == "pause":
@@ -184,7 +190,11 @@ def test_chain_waits_for_approval_of_its_first_map(harness: SchedulerHarness, ca
     for what, name in (("rerun", "a"), ("approve", "get")):
         harness.transact(
             lambda tx, what=what, name=name: tx.write(  # type: ignore[misc]
-                ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, f'{{"tasks": ["{name}"]}}')])
+                ChangeSet(
+                    commands=CommandChanges(
+                        new=[NewRunCommand(run, what, harness.now, None, f'{{"tasks": ["{name}"]}}')]
+                    )
+                )
             )
         )
         harness.advance(seconds=1)
@@ -200,7 +210,9 @@ def test_retry_continues_chain_after_map_failed_fast(harness: SchedulerHarness, 
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "get[0]", code=1)
     assert (harness.get_states(run)["cut"], harness.get_run(run).state) == (TaskState.UPSTREAM_FAILED, RunState.FAILED)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=1)
     for n in range(3):
         finish_call(harness, call_worker, f"get[{n}]")
@@ -280,7 +292,9 @@ def test_chained_map_fails_if_skipped_map_was_given_non_empty_output(
     run = submit_run(harness, {"first": call(), **CHAIN, "get": call(needs=["first"], for_each=[5, 6])})
     detail = json.dumps({"tasks": ["get"], "succeeded": True, "output": output})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, detail)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, detail)]))
+        )
     )
     harness.advance(seconds=1)
     assert harness.get_states(run)["cut"] is state
@@ -329,7 +343,7 @@ def test_old_items_have_no_effect_when_rerun_map_has_no_items(
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')])
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')]))
         )
     )
     harness.advance(seconds=1)
@@ -350,7 +364,7 @@ def test_chain_is_skipped_when_operator_skips_its_first_map(harness: SchedulerHa
     finish_call(harness, call_worker, "get[0]", code=1)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get"]}')])
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get"]}')]))
         )
     )
     harness.advance(seconds=1)

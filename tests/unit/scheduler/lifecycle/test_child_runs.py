@@ -13,7 +13,7 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CANCEL_ALL_DETAIL, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
@@ -97,7 +97,9 @@ def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call
     end(harness, call_worker, "two", well=False)
     assert harness.get_task(run).message == f"its child run {inner} has failed"
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     for _ in range(3):
         harness.advance(seconds=2)
     end(harness, call_worker, "two")
@@ -107,7 +109,9 @@ def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call
 def test_cancel_propagates_to_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f"}}}, clean=CLEAN)
     inner = child(harness, run)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     for _ in range(3):
         harness.advance(seconds=6)
     assert (harness.get_run(run).state, harness.get_run(inner).state) == (RunState.CANCELLED, RunState.CANCELLED)
@@ -120,7 +124,7 @@ def test_second_cancel_stops_cleanup_in_child_run(harness: SchedulerHarness, cal
     for detail in (None, CANCEL_ALL_DETAIL):
         harness.transact(
             lambda tx, detail=detail: tx.write(
-                ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now, None, detail)])
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now, None, detail)]))
             )
         )
         for _ in range(4):
@@ -142,7 +146,9 @@ def test_teardown_of_cancelled_run_waits_for_its_child_runs(harness: SchedulerHa
     assert accepted.run is not None
     harness.advance(seconds=1)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(accepted.run, "cancel", harness.now, "no")]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(accepted.run, "cancel", harness.now, "no")]))
+        )
     )
     for _ in range(3):
         harness.advance(seconds=6)
@@ -160,7 +166,9 @@ def test_child_run_that_failed_while_paused_resumes_on_retry(
     run = submit(harness, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
     for what in ("pause", "resume", "rerun"):
         harness.transact(
-            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+            lambda tx, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+            )
         )
         for _ in range(3):
             harness.advance(seconds=1)
@@ -176,7 +184,9 @@ def test_paused_run_starts_no_child_run(harness: SchedulerHarness, call_worker: 
     )
     for what in ("pause", "resume"):
         harness.transact(
-            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+            lambda tx, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+            )
         )
         harness.advance(seconds=1)
         if what == "pause":
@@ -196,7 +206,9 @@ def test_pause_and_resume_propagate_to_nested_child_runs(harness: SchedulerHarne
     run = submit(harness, {"clean": {"workflow": "middle"}}, **deep)
     for what in ("pause", "resume"):
         harness.transact(
-            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+            lambda tx, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+            )
         )
         for _ in range(3):
             harness.advance(seconds=1)
@@ -314,7 +326,9 @@ def test_operator_can_retry_child_run_before_parent_task_retries(
     )
     inner = child(harness, run)
     end(harness, call_worker, "wash", well=False)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(inner, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(inner, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     if is_over:
         end(harness, call_worker, "wash", 7)
@@ -333,7 +347,9 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     end(harness, call_worker, "wash", well=False)
     for one in (inner, run):
         harness.transact(
-            lambda tx, one=one: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(one, "rerun", harness.now)]))
+            lambda tx, one=one: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(one, "rerun", harness.now)]))
+            )
         )
         harness.advance(seconds=2)
         if one == inner:
@@ -342,7 +358,9 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     assert json.loads(harness.get_task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["clean"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["clean"]}')])
+            )
         )
     )
     harness.advance(seconds=2)
@@ -371,7 +389,7 @@ def test_cancel_reaches_child_run_started_in_same_tick(harness: SchedulerHarness
         NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}'),
         NewRunCommand(run, "cancel", harness.now),
     ]
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=commands)))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
     for _ in range(3):
         harness.advance(seconds=10)
     assert [harness.get_run(one).state for one in harness.list_runs()] == [RunState.CANCELLED] * 2

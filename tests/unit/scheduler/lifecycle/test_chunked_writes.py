@@ -15,7 +15,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import CancelRunsMessage
 from warrener_services.scheduler.handlers import chunked_writes, commands
@@ -41,7 +41,7 @@ TASKS = {
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, detail: Mapping[str, Any]) -> None:
     wanted = NewRunCommand(run, what, harness.now, None, json.dumps(detail))
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[wanted])))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[wanted]))))
 
 
 def work(harness: SchedulerHarness, call_worker: FakeWorker, run: RunId, seed: int) -> None:
@@ -155,7 +155,9 @@ def test_chunks_stay_close_to_byte_limit(
     monkeypatch.setattr(chunked_writes, "CHUNK_BYTES", 1_000)
     harness.advance(seconds=1)
     parts = [
-        part.changes.tasks for part in harness.engine.state.expansions[run].chunks if isinstance(part, ReopenChunk)
+        part.changes.tasks.updated
+        for part in harness.engine.state.expansions[run].chunks
+        if isinstance(part, ReopenChunk)
     ]
     assert sum(map(len, parts)) == 10
     assert max(sum(len(change.row.spec) for change in part) for part in parts) < 1_500

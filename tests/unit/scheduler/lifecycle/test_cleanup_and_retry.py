@@ -12,7 +12,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener_services.gateway.routes.revisions import get_rescue_file
 
@@ -24,7 +24,9 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail) if detail else None)]
+                commands=CommandChanges(
+                    new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail) if detail else None)]
+                )
             )
         )
     )

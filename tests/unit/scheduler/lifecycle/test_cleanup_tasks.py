@@ -10,7 +10,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 
 CLUSTER = {
@@ -24,7 +24,9 @@ CLUSTER = {
 
 def send_command(harness: SchedulerHarness, run: RunId, what: Any, detail: str | None = None) -> None:
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, detail)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, detail)]))
+        )
     )
     harness.advance(seconds=1)
 

@@ -13,7 +13,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -32,7 +32,9 @@ def start(harness: SchedulerHarness, tasks: dict[str, Any], *closing: str, **top
 
 def define(harness: SchedulerHarness, tasks: dict[str, Any]) -> str:
     definition = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **TOP})
-    harness.transact(lambda tx: tx.write(ChangeSet(definitions=[build_definition_row(definition, harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, harness.now)])))
+    )
     return definition.digest
 
 
@@ -40,7 +42,7 @@ def want(harness: SchedulerHarness, run: RunId, what: CommandAction, *beside: An
     """Apply a run command in the same tick as the given messages, and return its recorded problem, if any."""
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))])
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]))
         )
     )
     harness.now += timedelta(seconds=1)
@@ -210,7 +212,7 @@ def test_map_skipped_and_rerun_in_one_tick_still_runs_its_items(
     run = start(harness, {"m": call(for_each=[1, 2])})
     finish_call(harness, call_worker, "m[0]", code=1)
     skip = NewRunCommand(run, "skip", harness.now, None, '{"tasks": ["m"], "succeeded": true}')
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[skip])))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[skip]))))
     failure = call_worker.report(harness.last_dispatch("m[1]"), AttemptOutcome.FAILED, cause=FailureCause.ERROR)
     assert not want(harness, run, "rerun", failure, tasks=["m"])
     finish_call(harness, call_worker, "m[0]")
@@ -242,7 +244,9 @@ def test_batches_of_pause_and_resume_are_applied_in_consecutive_ticks(harness: S
     run = start(harness, {f"t{n}": call() for n in range(5)})
     for what, state in (("pause", TaskState.WAITING), ("resume", TaskState.READY)):
         harness.transact(
-            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+            lambda tx, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+            )
         )
         harness.now += timedelta(seconds=1)
         for _ in range(4):

@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 
 PLANNED: dict[str, Any] = {
@@ -51,7 +51,9 @@ def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: 
         finish_call(harness, call_worker, name)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["plan"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["plan"]}')])
+            )
         )
     )
     harness.advance(seconds=1)
@@ -97,7 +99,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     """Send a run command, and return its recorded problem, or an empty string if it was applied."""
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))])
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]))
         )
     )
     harness.advance(seconds=1)

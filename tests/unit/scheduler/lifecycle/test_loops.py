@@ -10,7 +10,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -45,7 +45,9 @@ def test_task_fails_if_until_condition_never_becomes_true(harness: SchedulerHarn
         harness.advance(seconds=2)
     assert harness.get_task(run).message == "its `until` condition is still false after 4 iterations: output > 5"
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.last_dispatch("refine").body["args"] == {"n": 1, "last": 0}
 
@@ -62,7 +64,9 @@ def test_when_condition_is_evaluated_only_before_first_iteration_and_on_rerun(
     assert harness.get_states(run)["again"] is TaskState.SUCCEEDED
     detail = '{"tasks":["a"]}'
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, detail)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, detail)]))
+        )
     )
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "a", output=0)
@@ -92,7 +96,9 @@ def test_approval_is_requested_only_once(harness: SchedulerHarness, call_worker:
     harness.advance(seconds=1)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["again"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["again"]}')])
+            )
         )
     )
     harness.advance(seconds=1)
@@ -107,7 +113,9 @@ def test_cancelled_loop_does_not_succeed_when_one_iteration_succeeds(
 ) -> None:
     run = submit_run(harness, {"refine": REFINE})
     harness.advance(seconds=1)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "refine", output=1)
     assert (harness.get_states(run)["refine"], harness.get_run(run).state) == (TaskState.CANCELLED, RunState.CANCELLED)

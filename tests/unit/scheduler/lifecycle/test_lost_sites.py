@@ -6,7 +6,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.errors import FailureCause
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
@@ -65,7 +65,9 @@ def test_run_leaves_lost_site_when_rerun_from_start(harness: SchedulerHarness) -
         harness.transact(
             lambda tx, again=again: tx.write(
                 ChangeSet(
-                    forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, f'{{"tasks":["{again}"]}}')]
+                    commands=CommandChanges(
+                        new=[NewRunCommand(run, "rerun", harness.now, None, f'{{"tasks":["{again}"]}}')]
+                    )
                 )
             )
         )
@@ -85,6 +87,8 @@ def test_retried_run_returns_to_its_site(harness: SchedulerHarness) -> None:
         north.report(harness.grant(north, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
     )
     assert harness.engine.state.sites == {}
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.routes[-1] == ("worker.job-n", ["a"], True)

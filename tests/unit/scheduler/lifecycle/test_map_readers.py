@@ -17,7 +17,7 @@ from warrener.core.ids import TaskRef
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.fs.site import SiteLayout
 from warrener.messages.reports import AttemptOutcome, ReportBatch
@@ -68,7 +68,7 @@ class MapReaderRun:
 
     def send_command(self, what: CommandAction, **detail: Any) -> str | None:
         command = NewRunCommand(self.run, what, self.harness.now, None, json.dumps(detail))
-        self.harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
+        self.harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
         for _ in range(3):
             self.harness.add_workers(self.call_worker, self.stager)
             self.harness.advance(seconds=1)

@@ -12,7 +12,7 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.maps import MAX_ITEMS_PER_TICK, MIN_ACTIVE_ITEMS
@@ -245,7 +245,9 @@ def test_map_continues_after_scheduler_crash(harness: SchedulerHarness, call_wor
 
 def test_cancelling_run_ends_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"each": call(for_each={"over": [*range(9)], "max_parallel": 2}, **ITEM)})
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     harness.advance(seconds=1)
     harness.advance(seconds=10)  # Direct calls get a short time to finish before they count as cancelled.
     assert harness.get_run(run).state == RunState.CANCELLED
@@ -259,7 +261,9 @@ def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness,
     for n, well in enumerate([True, False, True]):
         end(harness, call_worker, f"each[{n}]", output=n, well=well)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {
         "each": TaskState.DEFERRED,
@@ -280,7 +284,9 @@ def test_map_waits_for_all_items_after_operator_skips_or_reruns_one(
     end(harness, call_worker, "each[0]", well=False)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, '{"tasks":["each[0]"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["each[0]"]}')])
+            )
         )
     )
     harness.advance(seconds=2)
@@ -301,7 +307,7 @@ def test_retry_ignores_items_of_earlier_list(harness: SchedulerHarness, call_wor
         again = ("rerun", '{"tasks":["a"]}') if failing == 0 else ("rerun", None)
         harness.transact(
             lambda tx, again=again: tx.write(
-                ChangeSet(forwarded_commands=[NewRunCommand(run, again[0], harness.now, None, again[1])])
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, again[0], harness.now, None, again[1])]))
             )
         )
         harness.advance(seconds=2)
@@ -315,7 +321,9 @@ def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, 
     end(harness, call_worker, "each[0]")
     description = harness.get_task(run, 2).message
     harness.dispatches.clear()
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert (harness.get_run(run).state, harness.get_task(run, 2).message, harness.dispatches) == (
         RunState.FAILED,
@@ -333,7 +341,9 @@ def test_rerun_of_succeeded_map_runs_all_items_again(harness: SchedulerHarness, 
         harness.dispatches.clear()
         harness.transact(
             lambda tx: tx.write(
-                ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["each"]}')])
+                ChangeSet(
+                    commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["each"]}')])
+                )
             )
         )
         harness.advance(seconds=2)
@@ -346,7 +356,9 @@ def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, ca
     end(harness, call_worker, "each[1]", well=False)
     detail = '{"tasks":["each"],"succeeded":true,"output":[9]}'
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, detail)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, detail)]))
+        )
     )
     harness.advance(seconds=2)
     assert harness.last_dispatch("all").body["args"] == {"them": [9]}

@@ -11,7 +11,7 @@ from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, job
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 
@@ -29,7 +29,9 @@ def rerun_with_another_source(driver: RunDriver) -> None:
     digest = driver.harness.get_run(driver.run).digest
     old = WorkflowDefinition.load_stored(driver.harness.transact(lambda tx: tx.runs.get_definition(digest))).definition
     new = WorkflowDefinition.parse({**old, "tasks": {**old["tasks"], "source": call("demo.other")}})
-    driver.harness.transact(lambda tx: tx.write(ChangeSet(definitions=[build_definition_row(new, driver.harness.now)])))
+    driver.harness.transact(
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(new, driver.harness.now)])))
+    )
     driver.command("rerun", digest=new.digest)
 
 

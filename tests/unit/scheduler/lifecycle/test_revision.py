@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.workflow.planning import map_items
@@ -43,7 +43,9 @@ def revise(
         definition = WorkflowDefinition.parse({"workflow": "w", "params": PARAMS, "tasks": tasks, **(top or {})})
         rows, more = [build_definition_row(definition, harness.now)], {"digest": definition.digest, **more}
     command = NewRunCommand(run, what, harness.now, None, json.dumps(more), "me")
-    harness.transact(lambda tx: tx.write(ChangeSet(definitions=rows, forwarded_commands=[command])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=rows), commands=CommandChanges(new=[command])))
+    )
     harness.advance(seconds=1)
     reported = harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1]
     assert reported.action == what
@@ -193,7 +195,9 @@ def test_rescue_does_not_repeat_tasks_completed_by_earlier_run(
     run = insert_run(harness, {**TASKS, "last": call()}, params=PARAMS, paused=True, **{"finally": ["last"]})
     detail = json.dumps({"done": {"first": 1, "second": 2, "gone": 3}})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+        )
     )
     for _ in range(3):
         harness.advance(seconds=1)
@@ -269,7 +273,9 @@ def test_task_rerun_after_change_uses_new_spec(harness: SchedulerHarness, call_w
     assert not revise(harness, run, params={"x": 2})
     finish_call(harness, call_worker, "first", code=1)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=1)
     assert harness.last_dispatch("first").body["args"] == {"x": 2}
     finish_call(harness, call_worker, "first")
@@ -289,10 +295,12 @@ def test_two_simultaneous_changes_are_applied_in_order(harness: SchedulerHarness
         definition = WorkflowDefinition.parse({"workflow": "w", "params": PARAMS, "tasks": tasks})
         digests.append(definition.digest)
         harness.transact(
-            lambda tx, new=definition: tx.write(ChangeSet(definitions=[build_definition_row(new, harness.now)]))
+            lambda tx, new=definition: tx.write(
+                ChangeSet(runs=RunChanges(definitions=[build_definition_row(new, harness.now)]))
+            )
         )  # type: ignore[misc]
     commands = [NewRunCommand(run, "change", harness.now, None, json.dumps({"digest": digest})) for digest in digests]
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=commands)))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
     harness.advance(seconds=1)
     harness.advance(seconds=1)
     end(harness, call_worker, "first", "second", "third")
@@ -381,7 +389,9 @@ def test_map_can_become_plain_task_and_vice_versa(harness: SchedulerHarness, cal
     finish_call(harness, call_worker, "a[1]")
     assert not revise(harness, run, "rerun", plain)
     finish_call(harness, call_worker, "a", code=1)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a", code=1)
     assert not revise(harness, run, "rerun", many)
@@ -425,7 +435,9 @@ def test_active_map_fails_when_its_sub_workflow_is_removed(harness: SchedulerHar
 def test_added_cleanup_runs_after_its_task_is_cancelled(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"make": call()}, params=PARAMS)
     assert not revise(harness, run, "add", {"make": call(), "drop": call(cleanup={"of": "make"})})
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     for _ in range(2):
         harness.advance(seconds=6)
     finish_call(harness, call_worker, "drop")
@@ -438,7 +450,9 @@ def test_task_waiting_for_rerun_uses_new_spec(harness: SchedulerHarness, call_wo
     finish_call(harness, call_worker, "third", code=1)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["first"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["first"]}')])
+            )
         )
     )
     harness.advance(seconds=1)
@@ -468,7 +482,9 @@ def test_completed_tasks_do_not_start_while_run_waits_for_rescue(
     assert harness.get_states(run)["get"] is TaskState.DEFERRED
     detail = json.dumps({"done": {"get": [3, 4], "ask": {"x": 5}}})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+        )
     )
     harness.advance(seconds=1)
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["last"]
@@ -485,7 +501,9 @@ def test_rescued_task_stays_done_when_its_dependency_runs_again(
     )
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "rescue", harness.now, None, '{"done": {"done": 1}}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, '{"done": {"done": 1}}')])
+            )
         )
     )
     for _ in range(3):
@@ -499,7 +517,7 @@ def test_rescued_task_stays_done_when_its_dependency_runs_again(
 def rescue(harness: SchedulerHarness, tasks: dict[str, Any], done: dict[str, Any], **top: Any) -> RunId:
     run = insert_run(harness, tasks, paused=True, **top)
     command = NewRunCommand(run, "rescue", harness.now, None, json.dumps({"done": done}))
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
     for _ in range(4):
         harness.advance(seconds=1)
     return run

@@ -20,7 +20,7 @@ from tests.support.scheduler_harness import (
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
@@ -80,7 +80,9 @@ def test_repaired_finally_task_can_be_retried(
             write("{")
         finish_call(harness, call_worker, name)
     write(sound)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "last")
     assert harness.get_states(run)["last"] is TaskState.SUCCEEDED
@@ -112,7 +114,7 @@ def test_finally_tasks_run_again_when_run_is_reopened(
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, '{"tasks":["first"]}')])
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["first"]}')]))
         )
     )
     harness.advance(seconds=2)
@@ -137,7 +139,9 @@ def test_finally_tasks_run_after_paused_run_is_cancelled(harness: SchedulerHarne
     run = submit_run(harness, {"a": call(), "tidy": call()}, **{"finally": ["tidy"]})
     for what in ("pause", "cancel"):
         harness.transact(
-            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+            lambda tx, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+            )
         )
         harness.advance(seconds=1)
     harness.advance(seconds=6)
@@ -152,7 +156,9 @@ def test_finally_tasks_still_wait_for_other_tasks_if_one_is_skipped(
     run = submit_run(harness, tasks, **{"finally": ["tidy", "tell"]})
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["tidy"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["tidy"]}')])
+            )
         )
     )
     harness.advance(seconds=2)
@@ -167,7 +173,9 @@ def test_finally_tasks_run_even_if_run_is_cancelled_at_start(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = insert_run(harness, LAST, **{"finally": ["tidy", "tell"]})
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "tidy")
     finish_call(harness, call_worker, "tell")
@@ -238,7 +246,9 @@ def test_failure_stops_run_again_after_retry(harness: SchedulerHarness, call_wor
         finish_call(harness, call_worker, "a", code=1)
         harness.advance(seconds=1)
         assert harness.get_states(run) == {"a": TaskState.FAILED, "b": TaskState.CANCELLED}
-        harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+        harness.transact(
+            lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        )
         harness.advance(seconds=2)
 
 
@@ -273,12 +283,16 @@ def test_retry_clears_earlier_abort(harness: SchedulerHarness, call_worker: Fake
     finish_call(harness, call_worker, "a", code=code)
     harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
     finish_call(harness, call_worker, "a", code=code)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "a", code=3 - code)
     assert harness.get_run(run).state == (RunState.FAILED if code == 0 else RunState.SUCCEEDED)
@@ -304,7 +318,7 @@ def test_task_waits_for_approval(harness: SchedulerHarness, call_worker: FakeWor
     harness.advance(hours=9)
     assert harness.get_states(run) == {"ship": TaskState.DEFERRED}
     command = NewRunCommand(run, answer, harness.now, "as agreed", json.dumps({"tasks": ["ship"]}), "token (ana)")
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
     harness.advance(seconds=2)
     if answer == "approve":
         harness.deliver(call_worker.heartbeat())
@@ -334,7 +348,9 @@ def test_every_task_type_waits_once_for_delay_and_then_for_approval(
     assert harness.get_states(run) == {"t": TaskState.DEFERRED, "then": TaskState.WAITING}
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, '{"tasks":["t"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks":["t"]}')])
+            )
         )
     )
     harness.advance(seconds=2)
@@ -355,7 +371,9 @@ def test_approval_answer_becomes_task_output(harness: SchedulerHarness, call_wor
     assert harness.get_states(run)["ask"] is TaskState.DEFERRED
     detail = json.dumps({"tasks": ["ask"], "answer": {"limit": 3, "note": ""}})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, detail)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, detail)]))
+        )
     )
     harness.advance(seconds=1)
     assert harness.last_dispatch("then").body["args"] == {"x": 3}
@@ -436,7 +454,9 @@ def test_map_can_be_teardown_of_cancelled_run(
 ) -> None:
     run = submit_run(harness, {"a": call(), "b": call(needs=["a"]), "last": call(for_each=[1, 2], **last)}, **top)
     finish_call(harness, call_worker, "a")
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     for _ in range(3):
         harness.advance(seconds=6)
     for n in range(2):
@@ -456,7 +476,7 @@ def test_cleanup_waits_for_items_that_are_still_stopping(harness: SchedulerHarne
     harness.advance(seconds=1)
     grants = [harness.grant(worker, harness.last_dispatch(f"each[{n}]")) for n in range(2)]
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now, "no")]))
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now, "no")])))
     )
     harness.advance(seconds=1)
     for grant in grants:
@@ -479,7 +499,9 @@ def test_cleanup_corrupted_during_cancel_fails_and_run_finishes(harness: Schedul
     harness.add_workers(worker := make_job_worker("job-a"))
     run = submit_run(harness, {"a": job(), "last": job(cleanup={"of": "a"})})
     grant = harness.grant(worker, harness.last_dispatch("a"))
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+    )
     harness.advance(seconds=1)
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE n = 1"))
     harness.deliver(worker.report(grant, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))

@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
@@ -23,7 +23,9 @@ LAST: dict[str, Any] = {"finally": ["last"]}
 
 def change(harness: SchedulerHarness, run: RunId, tasks: dict[str, Any]) -> None:
     new = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **LAST})
-    harness.transact(lambda tx: tx.write(ChangeSet(definitions=[build_definition_row(new, harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(new, harness.now)])))
+    )
     send_command(harness, run, "change", digest=new.digest)
 
 
@@ -39,7 +41,9 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail) if detail else None)]
+                commands=CommandChanges(
+                    new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail) if detail else None)]
+                )
             )
         )
     )

@@ -13,7 +13,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
@@ -38,7 +38,8 @@ def want(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                definitions=rows, forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]
+                runs=RunChanges(definitions=rows),
+                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]),
             )
         )
     )

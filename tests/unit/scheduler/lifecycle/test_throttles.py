@@ -11,7 +11,7 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
@@ -108,7 +108,9 @@ def test_large_throttled_run_resumes_after_pause_and_handles_next_command(
     run = submit(harness, {f"a{n}": call() for n in range(2_100)}, max_parallel=2)
     for what in ("pause", "resume", "pause"):
         harness.transact(
-            lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
+            lambda tx, what=what: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+            )
         )
         harness.advance(seconds=1)
         harness.advance(seconds=1)
@@ -169,6 +171,8 @@ def test_max_parallel_of_each_map_also_limits_retried_items(
 
     finish_items(AttemptOutcome.FAILED, cause=FailureCause.ERROR)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+    )
     finish_items(AttemptOutcome.SUCCEEDED)
     assert harness.get_run(run).state == RunState.SUCCEEDED

@@ -14,7 +14,7 @@ from warrener.core.ids import RunId
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 
 AFTER_S, LONG_S = 30, 60
@@ -57,7 +57,7 @@ class Sites:
 
     def want(self, run: RunId, what: CommandAction) -> None:
         self.harness.transact(
-            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, self.harness.now)]))
+            lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, self.harness.now)])))
         )
 
 

@@ -11,7 +11,7 @@ import pytest
 from tests.support.scheduler_harness import memory_store
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import DefinitionRow
 from warrener.maintenance.archive import ArchiveWriter
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy
@@ -23,7 +23,7 @@ async def test_unused_definition_is_deleted_by_leader_of_first_shard(stored: str
     with memory_store() as store:
         await store.migrate(shards=4)
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
-        await store.transact(lambda tx: tx.write(ChangeSet(definitions=[unused])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
         await RetentionCleaner(store, SystemClock(), lambda _: keeping).purge({shard: 0})
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is stays
 
@@ -45,7 +45,7 @@ async def test_retention_uses_database_configuration_before_gossip_delivers_it(
     with memory_store() as store:
         await store.migrate(shards=4)
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
-        await store.transact(lambda tx: tx.write(ChangeSet(definitions=[unused])))
+        await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
         await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
         await RetentionCleaner(store, SystemClock(), keeping).purge({0: 0})
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is stays

@@ -10,7 +10,7 @@ import pytest
 from tests.support.scheduler_harness import START, FakeWorker, SchedulerHarness, call, job, make_job_worker
 from tests.support.schedules_harness import SchedulesHarness
 from warrener.core.ids import RunId
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener_services.gossip.alerting.delays import DeadlinePredictor
@@ -19,7 +19,9 @@ HOUR = timedelta(hours=1)
 
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction) -> None:
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)])))
+    )
     later(harness, seconds=1)
     later(harness, seconds=1)
 

@@ -12,7 +12,7 @@ from warrener.core.ids import RunId
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
@@ -73,7 +73,9 @@ def damage(harness: SchedulerHarness, name: str) -> None:
 
 def cancel(harness: SchedulerHarness, run: RunId) -> None:
     harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now, None, None)]))
+        lambda tx: tx.write(
+            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now, None, None)]))
+        )
     )
     harness.advance(seconds=1)
 
@@ -118,7 +120,9 @@ def test_corrupt_task_fails_on_approval_instead_of_being_dispatched(
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET spec = '{'"))
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}')])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}')])
+            )
         )
     )
     harness.advance(seconds=2)

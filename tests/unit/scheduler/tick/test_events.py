@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 
 
@@ -38,7 +38,9 @@ def test_pause_and_resume_publish_events(harness: SchedulerHarness) -> None:
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                forwarded_commands=[NewRunCommand(run, "pause", harness.now), NewRunCommand(run, "resume", harness.now)]
+                commands=CommandChanges(
+                    new=[NewRunCommand(run, "pause", harness.now), NewRunCommand(run, "resume", harness.now)]
+                )
             )
         )
     )

@@ -12,7 +12,7 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.base import ChangeSet
+from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.messages.reports import AttemptOutcome
@@ -45,7 +45,9 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     """Send a run command, and return the problem recorded in its audit entry, if any."""
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail), "me")])
+            ChangeSet(
+                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail), "me")])
+            )
         )
     )
     harness.advance(seconds=2)
@@ -97,7 +99,9 @@ def test_new_targets_file_does_not_change_existing_jobs_of_revised_run(
     run = submit_run(harness, tasks)
     apply(harness, 1, targets={"here": HPC})
     more = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks | {"c": job(needs=["b"])}})
-    harness.transact(lambda tx: tx.write(ChangeSet(definitions=[build_definition_row(more, harness.now)])))
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(more, harness.now)])))
+    )
     assert send_command(harness, run, "change", digest=more.digest) is None
     assert harness.get_task(run, 1).spec == harness.get_task(run, 0).spec
     assert memory(harness, run, 2) == GIB

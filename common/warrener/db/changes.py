@@ -1,0 +1,156 @@
+"""`ChangeSet`, the database changes that are written atomically, with one part for each feature.
+
+`change_writer.py` has a section for each part, which describes the statements that write it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from warrener.broker.base import Message
+from warrener.core.ids import InstanceId, RunId
+from warrener.db.rows.commands import AuditEntry, NewRunCommand
+from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.events import InboxItemRow, WakeupRow
+from warrener.db.rows.host_restrictions import WorkerCrashRow
+from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, ShareUsageRow
+from warrener.db.rows.maps import MapItemsRow, MapRow
+from warrener.db.rows.runs import AnnotationRow, DefinitionRow, RunRow
+from warrener.db.rows.schedules import BackfillRow, OccurrenceRow, ScheduleRow
+from warrener.db.rows.tasks import (
+    AttemptRow,
+    DependencyEdge,
+    TaskChange,
+    TaskRow,
+    UsageRow,
+)
+from warrener.scheduling.alerts import Alert
+from warrener.scheduling.fleet.quarantine import HostQuarantine
+
+
+@dataclass(slots=True)
+class RunChanges:
+    """Changes to runs and their workflow definitions."""
+
+    definitions: Sequence[DefinitionRow] = ()
+    new: Sequence[RunRow] = ()
+    updated: Sequence[RunRow] = ()
+    annotations: list[AnnotationRow] = field(default_factory=list)  # Tags and notes of new runs.
+
+
+@dataclass(slots=True)
+class TaskChanges:
+    """Changes to tasks and their dependencies."""
+
+    new: Sequence[TaskRow] = ()
+    updated: Sequence[TaskChange] = ()
+    new_needs: list[DependencyEdge] = field(default_factory=list)
+    revised_needs: list[DependencyEdge] = field(default_factory=list)  # Added or changed by a revision.
+    removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # Removed by a revision.
+
+
+@dataclass(slots=True)
+class MapChanges:
+    """Changes to maps and to the chunks of their item lists."""
+
+    new: Sequence[MapRow] = ()  # New or restarted maps.
+    updated: Sequence[MapRow] = ()  # Updates their counts and whether they are open.
+    new_items: list[MapItemsRow] = field(default_factory=list)  # Replaces existing chunks.
+    removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)  # Chunks that a new item list lacks.
+
+
+@dataclass(slots=True)
+class AttemptChanges:
+    """Additions to the history of attempts."""
+
+    ended: list[AttemptRow] = field(default_factory=list)
+    usage: Sequence[UsageRow] = ()  # Replaces an attempt's earlier usage.
+    logs: Sequence[LogChunkRow] = ()
+    stale_reports: list[StaleReportRow] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class MessageChanges:
+    """Changes to the outbox, the inbox and the dead letters."""
+
+    outgoing: Sequence[tuple[int, Message]] = ()  # Messages to add to the outbox, each with its shard.
+    sent_ids: Sequence[str] = ()  # Confirmed messages to remove from the outbox.
+    handled: list[tuple[str, datetime]] = field(default_factory=list)  # Message IDs to add to the inbox.
+    dead_letters: list[DeadLetterRow] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class CommandChanges:
+    """Changes to the queue of run commands, and the results of executed commands."""
+
+    new: list[NewRunCommand] = field(default_factory=list)
+    done: list[int] = field(default_factory=list)  # IDs of commands that were executed.
+    deferred: Sequence[tuple[int, bool]] = ()  # Command IDs, each with its new `deferred` flag.
+    audit_entries: list[AuditEntry] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class WorkerChanges:
+    """Changes to the records of worker crashes and host failures."""
+
+    crashes: list[WorkerCrashRow] = field(default_factory=list)
+    revived: list[InstanceId] = field(default_factory=list)
+    """Worker instances that were presumed dead but have responded again. Their crash records are deleted."""
+    cleared_crash_counts: list[RunId] = field(default_factory=list)
+    """Runs that a user is retrying. The crash records of their tasks are deleted."""
+    quarantines: Sequence[HostQuarantine] = ()  # New or updated host quarantines.
+    cleared_quarantines: Sequence[str] = ()  # Hosts whose quarantine record is deleted.
+
+
+@dataclass(slots=True)
+class LimitChanges:
+    """Changes to the usage of limits and fair shares."""
+
+    retained: list[RetainedLimitRow] = field(default_factory=list)
+    released: list[tuple[RunId, int, str]] = field(default_factory=list)  # None of them is also in `retained`.
+    expired_holds: Sequence[LimitHoldRow] = ()  # Deleted unless they were renewed in the meantime.
+    share_usage: Sequence[ShareUsageRow] = ()
+
+
+@dataclass(slots=True)
+class ScheduleChanges:
+    """Changes to schedules, backfills and their occurrences."""
+
+    updated: list[ScheduleRow] = field(default_factory=list)  # Updates their progress.
+    backfills: list[BackfillRow] = field(default_factory=list)  # Updates their progress.
+    occurrences: list[OccurrenceRow] = field(default_factory=list)  # New rows, or updates of waiting ones.
+    refreshes: Sequence[tuple[int, str]] = ()  # Schedules that their leaders must reload, with shards.
+    done_refreshes: list[int] = field(default_factory=list)  # IDs of processed refreshes.
+
+
+@dataclass(slots=True)
+class EventChanges:
+    """Changes to the queues between the event processor and the shard leaders."""
+
+    inbox_items: list[InboxItemRow] = field(default_factory=list)
+    wakeups: list[WakeupRow] = field(default_factory=list)
+    done_wakeups: list[int] = field(default_factory=list)  # IDs of processed wakeups.
+
+
+@dataclass(slots=True)
+class ChangeSet:
+    """The database changes produced by one unit of work, such as a scheduler tick. They are written atomically.
+
+    `epochs` must contain the epoch of every shard that is written to, except by inserting runs. The write fails unless
+    these epochs are still current at the commit.
+    """
+
+    epochs: Mapping[int, int] = field(default_factory=dict)
+    runs: RunChanges = field(default_factory=RunChanges)
+    tasks: TaskChanges = field(default_factory=TaskChanges)
+    maps: MapChanges = field(default_factory=MapChanges)
+    attempts: AttemptChanges = field(default_factory=AttemptChanges)
+    messages: MessageChanges = field(default_factory=MessageChanges)
+    commands: CommandChanges = field(default_factory=CommandChanges)
+    workers: WorkerChanges = field(default_factory=WorkerChanges)
+    limits: LimitChanges = field(default_factory=LimitChanges)
+    schedules: ScheduleChanges = field(default_factory=ScheduleChanges)
+    events: EventChanges = field(default_factory=EventChanges)
+    alerts: list[tuple[Alert, datetime]] = field(default_factory=list)  # Raised or resolved, with the time.
