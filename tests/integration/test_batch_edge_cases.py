@@ -16,18 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.attempts import (
-    ENV,
-    REF,
-    is_alive,
-    is_running,
-    python,
-    read_output,
-    read_text_or_empty,
-    shell,
-    start,
-    wait_for_end,
-)
+from tests.support.attempts import is_alive, python, read_text_or_empty
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.waiting import wait_until
@@ -51,6 +40,7 @@ from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.store import BatchStore
 from warrener_plugins.hpc.batch.target import BatchTarget
+from warrener_plugins.testing.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 
 WAIT_FOR_GO_SCRIPT = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
 
@@ -138,7 +128,7 @@ async def test_pending_jobs_of_removed_batch_are_cancelled_only_by_their_own_sit
 
     assert len(await held()) == 2
     target = again()
-    assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
+    assert (await wait_for_end(target, await start_job(target, job("true")))).exit_code == 0
     assert await wait_until(held, lambda names: len(names) < 2) == {"wr000000000002"}
 
 
@@ -153,13 +143,13 @@ async def test_losing_batch_directory_fails_no_attempt(
     target = again(
         timeouts=FAST_TIMEOUTS._replace(batch_window_s=600), options=["--exclusive"], runner=runner
     )  # With --exclusive, the second attempt stays pending.
-    started = await asyncio.gather(*(start(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)))
+    started = await asyncio.gather(*(start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)))
     await wait_until((tmp_path / "run" / "count").exists)
     (batch,) = batches(tmp_path)
     shutil.rmtree(batch)
     if by_new_instance:
         target = again(runner=runner)
-        started = [await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)]
+        started = [await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)]
     request.clear()
     await wait_until(lambda: target.poll(started, 0), lambda _: request.count("squeue") >= 3)
     (tmp_path / "run" / "go").touch()
@@ -169,7 +159,7 @@ async def test_losing_batch_directory_fails_no_attempt(
 
 async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, again, job, tmp_path) -> None:
     target = again(options=["--hold"])
-    started = await start(target, job("true"))
+    started = await start_job(target, job("true"))
     (stored,) = target._store.iter_batches()
 
     def submit(*options: str) -> str:
@@ -192,7 +182,7 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
 
 async def test_attempt_without_owner_file_still_counts_as_started(again, job, tmp_path) -> None:
     first = again()
-    started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     for name in ("owner", "runner"):
         (first.get_attempt_dir(REF) / name).unlink()
@@ -204,7 +194,7 @@ async def test_attempt_without_owner_file_still_counts_as_started(again, job, tm
 
 async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, again, job, tmp_path) -> None:
     target = again()
-    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await begins(target, started)
     (stored,) = target._store.iter_batches()
     await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
@@ -219,7 +209,7 @@ async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, again, j
 
 async def test_attempt_requeued_by_slurm_is_lost(slurm, again, job) -> None:
     target = again()
-    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await begins(target, started)
     (row,) = [
         row
@@ -232,7 +222,7 @@ async def test_attempt_requeued_by_slurm_is_lost(slurm, again, job) -> None:
 
 async def test_batch_is_removed_when_worker_restarts_between_cleanups(again, job, tmp_path) -> None:
     first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5))
-    both = await asyncio.gather(*(start(first, job("true"), ref=ref) for ref in refs(2)))
+    both = await asyncio.gather(*(start_job(first, job("true"), ref=ref) for ref in refs(2)))
     for one in both:
         await wait_for_end(first, one)
     await first.clean_up(both[0])
@@ -246,7 +236,7 @@ async def test_batch_is_removed_when_worker_restarts_between_cleanups(again, job
 async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slurm, again, job, tmp_path) -> None:
     loses = InterceptingRunner(slurm.env, lambda query: CommandResult(None) if query.argv[0] == "sbatch" else None)
     first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
-    starting = [asyncio.create_task(start(first, job("true"), ref=ref)) for ref in refs(2)]
+    starting = [asyncio.create_task(start_job(first, job("true"), ref=ref)) for ref in refs(2)]
     await wait_until(lambda: batches(tmp_path))
     for one in starting:
         one.cancel()
@@ -260,17 +250,17 @@ async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slu
     answered = await asyncio.gather(*(later.start(ref, job("true"), metadata="note") for ref in refs(2)))
     assert [type(one) for one in answered] == [JobPostponed, JobPostponed]
     for ref in refs(2):
-        assert (await wait_for_end(later, await start(later, job("true"), ref=ref))).exit_code == 0
+        assert (await wait_for_end(later, await start_job(later, job("true"), ref=ref))).exit_code == 0
 
 
 async def test_started_job_confirms_its_batch_immediately(again, job, tmp_path) -> None:
     first = again()
-    await wait_for_end(first, await start(first, job("true")))
+    await wait_for_end(first, await start_job(first, job("true")))
     submitted = batches(tmp_path)[0] / "submitted"
     number = submitted.read_text()
     submitted.unlink()
     later = again(timeouts=FAST_TIMEOUTS._replace(confirm_poll_s=3600))
-    starting = asyncio.create_task(start(later, job("true")))
+    starting = asyncio.create_task(start_job(later, job("true")))
     await wait_until(starting.done)
     assert (await wait_for_end(later, await starting)).exit_code == 0
     assert submitted.read_text() == number
@@ -279,20 +269,20 @@ async def test_started_job_confirms_its_batch_immediately(again, job, tmp_path) 
 async def test_started_batch_unknown_to_slurm_loses_only_pending_attempts(slurm, again, job, tmp_path) -> None:
     first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), options=["--hold"])
     counts = job(*shell("echo ran >> count"))
-    await asyncio.gather(*(start(first, counts, ref=ref) for ref in refs(2)))
+    await asyncio.gather(*(start_job(first, counts, ref=ref) for ref in refs(2)))
     submitted = batches(tmp_path)[0] / "submitted"
     slurm.run("scontrol", "release", f"{submitted.read_text()}_0")
     await wait_until(lambda: any((first.get_attempt_dir(ref) / "end.json").exists() for ref in refs(2)))
     submitted.unlink()
     later = again(runner=InterceptingRunner(slurm.env, knows_nothing))
-    started = [await start(later, counts, ref=ref) for ref in refs(2)]
+    started = [await start_job(later, counts, ref=ref) for ref in refs(2)]
     await wait_until(lambda: later.poll(started, 0), lambda seen: {*map(type, seen.values())} == {JobFinished, JobLost})
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
 async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, again, job, tmp_path) -> None:
     first = again()
-    await wait_for_end(first, await start(first, job(*shell("echo ran >> count"))))
+    await wait_for_end(first, await start_job(first, job(*shell("echo ran >> count"))))
     (batches(tmp_path)[0] / "submitted").unlink()
     (first.get_attempt_dir(REF) / "owner").write_text("damaged")
 
@@ -302,7 +292,7 @@ async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, a
         )
 
     later = again(runner=InterceptingRunner(slurm.env, forgets))
-    assert (await wait_for_end(later, await start(later, job(*shell("echo ran >> count"))))).exit_code == 0
+    assert (await wait_for_end(later, await start_job(later, job(*shell("echo ran >> count"))))).exit_code == 0
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
@@ -314,17 +304,17 @@ async def test_batches_are_split_to_fit_maximum_array_size(slurm, again, job, tm
         return CommandResult(1, stderr=description) if sizes and sizes[0] > 3 else None
 
     target = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=InterceptingRunner(slurm.env, limit))
-    started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(10)))
+    started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(10)))
     assert [(await wait_for_end(target, one)).exit_code for one in started] == [0] * 10
     assert len(batches(tmp_path)) in (4, 5)  # Each batch has two or three attempts.
 
 
 async def test_attempt_with_damaged_batch_file_runs_once(again, job, tmp_path) -> None:
     first = again()
-    await begins(first, await start(first, job(*shell(WAIT_FOR_GO_SCRIPT))))
+    await begins(first, await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT))))
     (batches(tmp_path)[0] / "batch.json").write_text('{"members": 1')
     later = again()
-    started = await start(later, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(later, job(*shell(WAIT_FOR_GO_SCRIPT)))
     assert is_running((await later.poll([started], 3 * FAST_TIMEOUTS.report_wait_s))[REF])
     (tmp_path / "run" / "go").touch()
     assert (await wait_for_end(later, started)).exit_code == 0
@@ -334,7 +324,7 @@ async def test_attempt_with_damaged_batch_file_runs_once(again, job, tmp_path) -
 async def test_attempt_reported_lost_before_start_never_starts(slurm, again, job, tmp_path) -> None:
     """Slurm omits the job from its listing, and starts it after the attempt was reported as lost."""
     target = again(options=["--hold"], runner=InterceptingRunner(slurm.env, knows_nothing))
-    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     assert isinstance(await wait_for_end(target, started), JobLost)
     (row,) = [
         row
@@ -350,7 +340,7 @@ async def test_running_attempt_unknown_to_slurm_keeps_running(slurm, again, job,
     target = again(
         timeouts=FAST_TIMEOUTS._replace(report_wait_s=3.0), runner=InterceptingRunner(slurm.env, knows_nothing)
     )
-    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     assert is_running((await target.poll([started], 9))[REF])
     (tmp_path / "run" / "go").touch()
@@ -380,7 +370,7 @@ async def test_prolog_failure_loses_only_affected_attempt(job, tmp_path) -> None
     prolog.chmod(0o755)
     with slurm_with({"Prolog": prolog}) as slurm:
         target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=0.5))
-        started = await asyncio.gather(*(start(target, job("sleep", "3"), ref=ref) for ref in refs(3)))
+        started = await asyncio.gather(*(start_job(target, job("sleep", "3"), ref=ref) for ref in refs(3)))
         ends = [await wait_for_end(target, one) for one in started]
         assert sorted(type(end).__name__ for end in ends) == ["JobFinished", "JobFinished", "JobLost"]
         assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == [0, 0]
@@ -398,7 +388,7 @@ async def test_preempted_attempt_is_lost(job, tmp_path) -> None:
     preempts = {"PreemptType": "preempt/partition_prio", "PreemptMode": "CANCEL", "PartitionName": urgent}
     with slurm_with(preempts) as slurm:
         target = make_batch_target(tmp_path / "site", slurm.env, options=["--exclusive"])
-        started = await start(target, job("sleep", "300"))
+        started = await start_job(target, job("sleep", "300"))
         await begins(target, started)
         slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
         assert "was terminated by the cluster on node n1 (PREEMPTED)" in str(await wait_for_end(target, started))
@@ -408,7 +398,7 @@ async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, agai
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
         target = again()
-        started = await start(target, job("true", timeout_s=3600))
+        started = await start_job(target, job("true", timeout_s=3600))
         end = await wait_for_end(target, started)
         assert isinstance(end, JobFinished)
         assert end.stop_reason == "refused"
@@ -432,11 +422,11 @@ async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm
             request.append(next((token for token in query.argv if token.startswith("--exclude")), ""))
 
     target = again(runner=InterceptingRunner(slurm.env, note))
-    started = await start(target, job("sleep", "60"))
+    started = await start_job(target, job("sleep", "60"))
     await begins(target, started)
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
     assert isinstance(await wait_for_end(target, started), JobLost)
-    later = await start(target, job("true"), ref=REF._replace(attempt=2))
+    later = await start_job(target, job("true"), ref=REF._replace(attempt=2))
     assert request == ["", "--exclude=n1", ""]
     assert (await wait_for_end(target, later)).exit_code == 0
 
@@ -450,7 +440,7 @@ async def test_lost_scancel_is_retried(slurm, again, job) -> None:
         slurm.env, lambda request: lost.pop() if request.argv[0] == "scancel" and lost else None
     )
     target = again(options=["--hold"], runner=runner)
-    started = await start(target, job("true"))
+    started = await start_job(target, job("true"))
     await target.kill(started, "cancelled")
     assert await wait_for_end(target, started) == JobLost("the job was stopped before it started")
     assert not lost
@@ -465,7 +455,7 @@ async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, again, job
     request: list[Sequence[str]] = []
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
     target = again(options=["--hold"], timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=runner)
-    started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(20)))
+    started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(20)))
     await asyncio.gather(*(target.kill(one, "cancelled") for one in started))
     for one in started:
         assert await wait_for_end(target, one) == JobLost("the job was stopped before it started")
@@ -484,7 +474,7 @@ async def test_unsubmitted_attempt_can_be_killed(again, job) -> None:
 
 async def test_attempt_waiting_for_secrets_can_be_killed(again, job, tmp_path) -> None:
     first = again()
-    started = await start(first, job("true", secrets={"PASSWORD": "canary"}))
+    started = await start_job(first, job("true", secrets={"PASSWORD": "canary"}))
     await wait_until((first.get_attempt_dir(REF) / "asks").exists)
     later = again()
     await later.kill(started, "cancelled")
@@ -493,7 +483,7 @@ async def test_attempt_waiting_for_secrets_can_be_killed(again, job, tmp_path) -
 
 async def test_attempt_with_frozen_runner_is_cancelled_through_slurm(again, job) -> None:
     target = again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0))
-    started = await start(target, job(*shell("kill -STOP $PPID; sleep 300"), grace_s=0.5))
+    started = await start_job(target, job(*shell("kill -STOP $PPID; sleep 300"), grace_s=0.5))
     await begins(target, started)
     await target.kill(started, "cancelled")
     assert await wait_for_end(target, started)
@@ -514,7 +504,7 @@ class StaleControllerRunner(LocalCommandRunner):
 
 async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart(slurm, again, job, tmp_path) -> None:
     first = again()
-    started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
     reported = await wait_for_end(first, started)
@@ -526,7 +516,7 @@ async def test_refused_attempt_stays_refused_after_worker_restart(slurm, again, 
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
         first = again()
-        started = await start(first, job("true", timeout_s=3600))
+        started = await start_job(first, job("true", timeout_s=3600))
         reported = await wait_for_end(first, started)
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
@@ -536,7 +526,7 @@ async def test_refused_attempt_stays_refused_after_worker_restart(slurm, again, 
 
 async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, again, job) -> None:
     first = again(options=["--hold"])
-    started = await start(first, job("true"))
+    started = await start_job(first, job("true"))
     await first.kill(started, "cancelled")
     await wait_for_end(first, started)
     assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == JobLost(
@@ -547,7 +537,7 @@ async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm
 async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, again, job, tmp_path) -> None:
     hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
     first = again(runner=LocalCommandRunner(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
-    started = await start(first, job("true"))
+    started = await start_job(first, job("true"))
     await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
     await first.kill(started, "cancelled")
     assert await wait_for_end(again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
@@ -561,7 +551,7 @@ async def test_replaced_worker_records_no_final_state(slurm, again, job, tmp_pat
     await old.acquire(1)
     deaf = InterceptingRunner(slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None)
     first = again(failover_dir=old, runner=deaf)
-    started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     await new.acquire(2)
     slurm.run("scancel", "--user=root")
@@ -571,7 +561,7 @@ async def test_replaced_worker_records_no_final_state(slurm, again, job, tmp_pat
 
 async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, again, job, tmp_path) -> None:
     target = again(runner=StaleControllerRunner(slurm.env))
-    started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
     assert (await wait_for_end(target, started)).reason.endswith("the cause was not reported (RUNNING)")
@@ -583,7 +573,7 @@ async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, agai
 async def test_arguments_may_contain_arbitrary_bytes(again, job) -> None:
     odd = ["", "a\nb", "'\"`$(id)\\", "\udcff\udc80", "ü%j%%", "x" * 100_000]
     target = again()
-    started = await start(target, job(*python("import os, sys; os.write(1, ascii(sys.argv[1:]).encode())"), *odd))
+    started = await start_job(target, job(*python("import os, sys; os.write(1, ascii(sys.argv[1:]).encode())"), *odd))
     assert (await wait_for_end(target, started)).exit_code == 0
     assert (await read_output(target, started))["stdout"] == ascii(odd)
 
@@ -591,7 +581,7 @@ async def test_arguments_may_contain_arbitrary_bytes(again, job) -> None:
 @pytest.mark.parametrize("name", ['it\'s "50%j" $off', "a\\b %u", "ü\udcff"])
 async def test_directory_names_may_contain_special_characters(slurm, job, tmp_path, name: str) -> None:
     target = make_batch_target(tmp_path / name, slurm.env)
-    started = await start(target, job(*shell("echo here")))
+    started = await start_job(target, job(*shell("echo here")))
     assert (await wait_for_end(target, started)).exit_code == 0
     assert (await read_output(target, started))["stdout"] == "here\n"
     assert [path.name for path in (tmp_path / name / "batches").glob("wr*/log")] == ["log"]
@@ -604,7 +594,7 @@ async def test_directory_names_may_contain_special_characters(slurm, job, tmp_pa
 )  # fmt: skip
 async def test_attempt_finishes_even_if_job_destroys_its_files(again, job, tmp_path, does: str) -> None:
     target = again()
-    started = await start(target, job(*shell(f"cd {shlex.quote(str(tmp_path))}/run; {does}")))
+    started = await start_job(target, job(*shell(f"cd {shlex.quote(str(tmp_path))}/run; {does}")))
     assert isinstance(await wait_for_end(target, started), JobFinished | JobLost)
     await target.clean_up(started)
     assert await target.list_jobs() == []
@@ -616,14 +606,14 @@ async def test_site_banners_around_command_output_are_ignored(slurm, again, job,
     env = wrapped(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
     slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
     target = again(runner=LocalCommandRunner(env))
-    started = await start(target, job(*shell("sleep 1; exit 3")))
+    started = await start_job(target, job(*shell("sleep 1; exit 3")))
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
 async def test_empty_squeue_output_does_not_end_attempt(slurm, again, job, tmp_path) -> None:
     silent = InterceptingRunner(slurm.env, lambda query: CommandResult(0) if query.argv[0] == "squeue" else None)
     target = again(runner=silent, options=["--hold"])
-    started = await start(target, job("true"))
+    started = await start_job(target, job("true"))
     seen = await target.poll([started], 4 * FAST_TIMEOUTS.report_wait_s)
     assert isinstance(seen[REF], JobActive)
 
@@ -641,7 +631,7 @@ async def test_timed_out_command_leaves_no_process(slurm, tmp_path) -> None:
 async def test_status_query_ignores_logname_variable(slurm, job, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("LOGNAME", "nobody")
     target = make_batch_target(tmp_path / "site", slurm.env)
-    started = await start(target, job(*shell("sleep 4; exit 3")))
+    started = await start_job(target, job(*shell("sleep 4; exit 3")))
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
@@ -679,7 +669,7 @@ async def test_disk_that_fills_during_submission_causes_no_error(slurm, job, sma
         return None
 
     target = make_batch_target(small_disk, slurm.env, runner=InterceptingRunner(slurm.env, fills), options=["--hold"])
-    started = await start(target, job("true"))
+    started = await start_job(target, job("true"))
     (small_disk / "fill").unlink()
     await target.kill(started, "cancelled")
     assert isinstance(await wait_for_end(target, started), JobLost)
@@ -694,7 +684,7 @@ async def test_job_is_postponed_while_disk_is_full(slurm, small_disk, by_slurm, 
     fill(small_disk)
     assert await target.start(REF, work, metadata="") == DISK_FULL
     (small_disk / "fill").unlink()
-    assert (await wait_for_end(target, await start(target, work))).exit_code == 0
+    assert (await wait_for_end(target, await start_job(target, work))).exit_code == 0
 
 
 async def test_claim_succeeds_if_nfs_reports_failure_for_successful_link(tmp_path, monkeypatch) -> None:

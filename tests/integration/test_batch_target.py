@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.attempts import ENV, REF, is_running, read_output, shell, start, wait_for_end
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.sampling import sample
 from tests.support.servers.process import run_server
@@ -35,6 +34,7 @@ from warrener.targets.host import CommandResult
 from warrener_plugins.hpc.batch.base import BatchCommand
 from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.testing.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ async def wait_for(target: Target, started: JobHandle, text: str) -> None:
 @pytest.mark.parametrize("frozen_s", sample((0.0, 1.0, 2.0, 3.0, 4.0, 6.0, 9.0), 2))
 async def test_frozen_controller_does_not_cause_duplicate_execution(slurm, target, job, frozen_s: float) -> None:
     slurm.controller.freeze()
-    starting = asyncio.create_task(start(target, job(COUNTS)))
+    starting = asyncio.create_task(start_job(target, job(COUNTS)))
     await asyncio.sleep(frozen_s)
     slurm.controller.thaw()
     started = await starting
@@ -104,7 +104,7 @@ async def test_submission_with_lost_response_is_repeated_only_if_not_found(
 ) -> None:
     reach = Broken(slurm.env, arrives=arrives)
     target = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
-    started = await start(target, job(COUNTS))
+    started = await start_job(target, job(COUNTS))
     assert (await wait_for_end(target, started)).exit_code == 0
     assert (await read_output(target, started))["stdout"] == "1\n"
     assert reach.submitted == (1 if arrives else 2)
@@ -114,13 +114,13 @@ async def test_submission_with_lost_response_is_repeated_only_if_not_found(
 async def test_restarted_worker_resolves_unconfirmed_submission(slurm, tmp_path, job, *, arrives: bool) -> None:
     reach = Broken(slurm.env, arrives=arrives)
     first = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
-    starting = asyncio.create_task(start(first, job(COUNTS)))
+    starting = asyncio.create_task(start_job(first, job(COUNTS)))
     await reach.has_lost.wait()
     starting.cancel()
     later = make_batch_target(tmp_path / "site", slurm.env)
     (found,) = await later.list_jobs()
     assert isinstance((await later.poll([found], 0))[REF], JobActive)
-    started = await start(later, job(COUNTS))
+    started = await start_job(later, job(COUNTS))
     assert (await wait_for_end(later, started)).exit_code == 0
     assert (await read_output(later, started))["stdout"] == "1\n"
 
@@ -128,13 +128,13 @@ async def test_restarted_worker_resolves_unconfirmed_submission(slurm, tmp_path,
 async def test_unconfirmed_pending_batch_is_found_by_name(slurm, tmp_path, job) -> None:
     reach = Broken(slurm.env, arrives=True)
     target = make_batch_target(tmp_path / "site", slurm.env, runner=reach, options=["--hold"])
-    await start(target, job(COUNTS))
+    await start_job(target, job(COUNTS))
     assert not (target.get_attempt_dir(REF) / "owner").exists()
     assert reach.submitted == 1
 
 
 async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path) -> None:
-    started = await start(target, job(COUNTS))
+    started = await start_job(target, job(COUNTS))
     (batch,) = (tmp_path / "site" / "batches").glob("wr*")
     (stored,) = target._store.iter_batches()
     await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
@@ -146,7 +146,7 @@ async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path
 async def test_concurrent_attempts_are_submitted_as_one_batch(slurm, job, tmp_path) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=1.0))
     refs = [AttemptRef(REF.run, n, 1) for n in range(20)]
-    all_started = await asyncio.gather(*(start(target, job(f"exit {ref.n}"), ref=ref) for ref in refs))
+    all_started = await asyncio.gather(*(start_job(target, job(f"exit {ref.n}"), ref=ref) for ref in refs))
     ends = [await wait_for_end(target, started) for started in all_started]
     assert [ended.exit_code for ended in ends] == list(range(20))
     assert len(list((tmp_path / "site" / "batches").glob("wr*"))) == 1
@@ -164,20 +164,20 @@ async def test_attempt_is_postponed_while_slurm_accepts_no_jobs(slurm, target, j
         assert await target.list_jobs() == []
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "State=UP")
-    assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
+    assert (await wait_for_end(target, await start_job(target, job("true")))).exit_code == 0
 
 
 async def test_permanent_rejection_fails_with_slurm_error_message(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--partition=nowhere"])
     with pytest.raises(TaskFailedError, match=r"Slurm rejected the job: .*partition") as failed:
-        await start(target, job("true"))
+        await start_job(target, job("true"))
     assert failed.value.cause is FailureCause.REJECTED
     assert await target.list_jobs() == []
 
 
 async def test_pending_attempt_reports_reason_and_can_be_cancelled(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
-    started = await start(target, job("true"))
+    started = await start_job(target, job("true"))
     await wait_for(target, started, "is held in Slurm (JobHeldUser)")
     await target.kill(started, "cancelled")
     assert await wait_for_end(target, started) == JobLost("the job was stopped before it started")
@@ -185,7 +185,7 @@ async def test_pending_attempt_reports_reason_and_can_be_cancelled(slurm, tmp_pa
 
 async def test_external_cancellation_is_reported(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
-    started = await start(target, job("true"))
+    started = await start_job(target, job("true"))
     await wait_for(target, started, "is held in Slurm")
     slurm.run("scancel", "--user=root")
     # Without accounting, Slurm immediately forgets an array member that is cancelled before it starts, although it may
@@ -196,14 +196,14 @@ async def test_external_cancellation_is_reported(slurm, tmp_path, job) -> None:
 
 
 async def test_attempt_on_failed_node_is_lost(slurm, target, job) -> None:
-    started = await start(target, job("sleep 60"))
+    started = await start_job(target, job("sleep 60"))
     await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[REF]))
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
     assert isinstance(await wait_for_end(target, started), JobLost)  # The node returns to service automatically.
 
 
 async def test_unresponsive_controller_does_not_end_attempt(slurm, target, job) -> None:
-    started = await start(target, job("while [ ! -e go ]; do sleep 0.1; done"))
+    started = await start_job(target, job("while [ ! -e go ]; do sleep 0.1; done"))
     await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[REF]))
     slurm.controller.freeze()
     try:
@@ -220,7 +220,7 @@ def get_job_dir(job: Callable[..., Job]) -> str:
 
 
 async def test_secrets_do_not_remain_on_disk(target, job, tmp_path) -> None:
-    started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
+    started = await start_job(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
     await wait_for_end(target, started)
     assert (await read_output(target, started))["stdout"] == "6\n"
     files = [path for path in (tmp_path / "site").rglob("*") if path.is_file()]
@@ -255,7 +255,7 @@ async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServe
         "timeouts": FAST_TIMEOUTS._asdict(), "stop_poll_interval_s": 0.1,
     }  # fmt: skip
     target = make_remote_target(sshd.client, sshd.port, text)
-    started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
+    started = await start_job(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
     await wait_for(target, started, "is held in Slurm")
     sshd.drop_connections()
     sshd.start()

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.attempts import ENV, REF, shell, start, wait_for_end
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
 from warrener.targets.base import Job, JobLost, Target
 from warrener_plugins.hpc.batch.base import BatchCommand
 from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.testing.targets import ENV, REF, shell, start_job, wait_for_end
 
 KILLS_ITS_RUNNER = "kill -KILL $PPID"
 _LATE = FAST_TIMEOUTS._replace(report_wait_s=8.0)  # Accounting records lag by a few seconds.
@@ -54,7 +54,7 @@ def job(tmp_path: Path) -> Callable[[str], Job]:
 
 
 async def test_accounting_explains_end_of_purged_job(target, job) -> None:
-    end = await wait_for_end(target, await start(target, job(KILLS_ITS_RUNNER)))
+    end = await wait_for_end(target, await start_job(target, job(KILLS_ITS_RUNNER)))
     assert isinstance(end, JobLost)
     assert "on node n1" in end.reason
 
@@ -63,8 +63,8 @@ async def test_accounting_outage_only_omits_reason_for_lost_job(slurm, target, j
     assert slurm.accounting is not None
     slurm.accounting.stop_daemon()
     try:
-        assert (await wait_for_end(target, await start(target, job("exit 3")))).exit_code == 3
-        end = await wait_for_end(target, await start(target, job(KILLS_ITS_RUNNER), ref=REF._replace(attempt=2)))
+        assert (await wait_for_end(target, await start_job(target, job("exit 3")))).exit_code == 3
+        end = await wait_for_end(target, await start_job(target, job(KILLS_ITS_RUNNER), ref=REF._replace(attempt=2)))
         assert isinstance(end, JobLost)
         assert "no record of how it ended" in end.reason
     finally:

@@ -7,27 +7,22 @@ import asyncio
 import pytest
 
 from tests.support.attempts import (
-    REF,
     find_pids_with_env,
     get_command_pid,
-    get_deadline_s,
     is_lost,
     leave_unstarted_attempt,
     output_file,
-    read_output,
     read_text_or_empty,
-    shell,
-    start,
-    wait_for_end,
 )
 from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
 from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
+from warrener_plugins.testing.targets import REF, get_deadline_s, read_output, shell, start_job, wait_for_end
 
 
 async def test_output_flood_neither_hangs_nor_fills_disk(target, job):
-    started = await start(target, job("yes", "a flood of words", timeout_s=1.0, max_log_bytes=100_000))
+    started = await start_job(target, job("yes", "a flood of words", timeout_s=1.0, max_log_bytes=100_000))
     ended = await wait_for_end(target, started)
     assert ended.stop_reason == "timeout"
     stored = sum(path.stat().st_size for path in target.get_attempt_dir(started.ref).iterdir())
@@ -57,7 +52,7 @@ class TestWhatAJobDoesToItsFiles:
         )
         directory = tmp_path / "attempts" / REF.file_name
         work = job(*shell(script), env={"FOLDER": str(directory)}, timeout_s=1.5, grace_s=0.1)
-        started = await start(target, work, lease_s=60)
+        started = await start_job(target, work, lease_s=60)
         record = target.open_output(started)
         async with asyncio.timeout(30):
             waiting = asyncio.create_task(wait_for_end(target, started))
@@ -76,13 +71,13 @@ class TestWhatAJobDoesToItsFiles:
         (tmp_path / "secret").write_text("0 0\no\0\0\0\x06canary")
         directory = tmp_path / "attempts" / REF.file_name
         script = f"cd {directory}; rm printed.0; ln -s {tmp_path}/secret printed.0; ln -s {tmp_path}/secret stdout"
-        started = await start(target, job(*shell(script)))
+        started = await start_job(target, job(*shell(script)))
         await wait_for_end(target, started)
         assert "canary" not in str(await read_output(target, started))
         assert "canary" not in str(await read_output(LocalTarget(tmp_path / "attempts"), started))
 
     async def test_removing_attempt_directory_marks_job_lost(self, target, job, tmp_path):
-        started = await start(target, job(*shell(f"until rm -rf {tmp_path}/attempts {tmp_path}/out; do :; done")))
+        started = await start_job(target, job(*shell(f"until rm -rf {tmp_path}/attempts {tmp_path}/out; do :; done")))
         assert "the runner died" in (await wait_for_end(target, started)).reason
         await target.clean_up(started)
 
@@ -93,7 +88,7 @@ class TestDamagedFiles:
     async def test_damaged_attempt_does_not_hide_other_attempts(self, target, job, tmp_path, name, content):
         other = AttemptRef(REF.run, 5, 1)
         damaged, _ = await asyncio.gather(
-            start(target, job("sleep", "60")), start(target, job("sleep", "60"), ref=other)
+            start_job(target, job("sleep", "60")), start_job(target, job("sleep", "60"), ref=other)
         )
         await wait_until(
             lambda: get_command_pid(target.get_attempt_dir(damaged.ref))
@@ -113,12 +108,12 @@ class TestDamagedFiles:
     @pytest.mark.parametrize("names", [["runner"], ["runner", "printed.0", "spec", "lease"]])
     async def test_missing_files_do_not_restart_attempt(self, target, job, tmp_path, names):
         work = job(*shell("echo ran >> count; exec sleep 60"))
-        started = await start(target, work)
+        started = await start_job(target, work)
         await wait_until(lambda: read_text_or_empty(tmp_path / "count"))
         for name in names:
             (target.get_attempt_dir(REF) / name).unlink()
         later = LocalTarget(tmp_path / "attempts")
-        await start(later, work)
+        await start_job(later, work)
         assert await is_lost(later, started) or (target.get_attempt_dir(REF) / "end.json").exists()
         assert find_pids_with_env(str(output_file(target, started))) == []
         assert read_text_or_empty(tmp_path / "count") == "ran\n"
@@ -128,13 +123,13 @@ class TestDamagedFiles:
         await leave_unstarted_attempt(target, job("true"), monkeypatch)
         with (target.get_attempt_dir(REF) / "spec").open("r+b") as spec:
             spec.write(rubbish)
-        ended = await wait_for_end(target, await start(target, job("true")))
+        ended = await wait_for_end(target, await start_job(target, job("true")))
         assert (ended.exit_code, ended.error) == (0, None)
 
 
 async def test_job_result_is_recorded_on_full_disk(small_disk, tmp_path, job):
     target, begun, go = LocalTarget(small_disk / "attempts"), tmp_path / "begun", tmp_path / "go"
-    started = await start(target, job(*shell(f"touch {begun}; while [ ! -e {go} ]; do sleep 0.02; done; exit 5")))
+    started = await start_job(target, job(*shell(f"touch {begun}; while [ ! -e {go} ]; do sleep 0.02; done; exit 5")))
     await wait_until(begun.exists)
     with pytest.raises(OSError, match="No space left"):
         (small_disk / "ballast").write_bytes(b"x" * 2_000_000)

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.attempts import REF, get_runner_pid, is_alive, read_output, shell, start, wait_for_end
+from tests.support.attempts import get_runner_pid, is_alive
 from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.targets import local
+from warrener_plugins.testing.targets import REF, read_output, shell, start_job, wait_for_end
 
 NEXT = AttemptRef(REF.run, REF.n, REF.attempt + 1)
 BREAKS = f"""
@@ -37,42 +38,42 @@ def starter_of(target, started) -> int:
 
 class TestStarter:
     async def test_killed_fork_server_is_replaced_and_its_runners_continue(self, target, job, tmp_path):
-        first = await start(target, job(*shell("while [ ! -e go ]; do sleep 0.02; done; exit 3")))
+        first = await start_job(target, job(*shell("while [ ! -e go ]; do sleep 0.02; done; exit 3")))
         killed = starter_of(target, first)
         os.kill(killed, signal.SIGKILL)
         await wait_until(lambda: not is_alive(killed))
-        second = await start(target, job("true"), ref=NEXT)
+        second = await start_job(target, job("true"), ref=NEXT)
         assert (await wait_for_end(target, second)).exit_code == 0
         (tmp_path / "go").touch()
         assert (await wait_for_end(target, first)).exit_code == 3
         assert not Path(f"/proc/{killed}").exists()
 
     async def test_frozen_fork_server_is_replaced(self, target, job, monkeypatch):
-        first = await start(target, job("sleep", "60"))
+        first = await start_job(target, job("sleep", "60"))
         os.kill(starter_of(target, first), signal.SIGSTOP)
         with monkeypatch.context() as patch:
             patch.setattr(local, "START_TIMEOUT_S", 0.3)
             with pytest.raises(TaskFailedError, match=r"did not start within 0\.3 s"):
-                await start(target, job("true"), ref=NEXT)
-        assert "never started" in (await wait_for_end(target, await start(target, job("true"), ref=NEXT))).reason
-        third = await start(target, job("true"), ref=AttemptRef(REF.run, 7, 1))
+                await start_job(target, job("true"), ref=NEXT)
+        assert "never started" in (await wait_for_end(target, await start_job(target, job("true"), ref=NEXT))).reason
+        third = await start_job(target, job("true"), ref=AttemptRef(REF.run, 7, 1))
         assert (await wait_for_end(target, third)).exit_code == 0
 
     async def test_fork_server_start_failure_is_reported(self, target, job, tmp_path, monkeypatch):
         monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "missing.py")
         with pytest.raises(TaskFailedError, match="no runner could be started"):
-            await start(target, job("true"))
+            await start_job(target, job("true"))
 
     async def test_immediate_runner_crash_is_reported_with_reason(self, target, job, tmp_path, monkeypatch):
         (tmp_path / "breaks.py").write_text(BREAKS)
         monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "breaks.py")
         with pytest.raises(TaskFailedError, match=r"(?s)exited immediately: .*no such luck"):
-            await start(target, job("true"))
+            await start_job(target, job("true"))
 
 
 class TestRunner:
     async def test_runner_inherits_nothing_from_fork_server(self, target, job):
-        started = await start(target, job("sleep", "60"))
+        started = await start_job(target, job("sleep", "60"))
         runner, directory = get_runner_pid(target, started), target.get_attempt_dir(started.ref)
         await wait_until((directory / "printed.0").exists)
         process = Path(f"/proc/{runner}")
@@ -85,7 +86,7 @@ class TestRunner:
 
     async def test_command_gets_default_signals_and_only_standard_streams(self, target, job):
         script = "grep -E 'Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd"
-        started = await start(target, job(*shell(script)))
+        started = await start_job(target, job(*shell(script)))
         await wait_for_end(target, started)
         text = (await read_output(target, started))["stdout"].split()
         assert [int(mask, 16) & 0x7FFFFFFF for mask in text[1:4:2]] == [0, 0]

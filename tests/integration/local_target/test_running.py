@@ -5,49 +5,37 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
-from tests.support.attempts import (
-    ENV,
-    REF,
-    get_deadline_s,
-    get_runner_pid,
-    is_alive,
-    leave_unstarted_attempt,
-    output_file,
-    read_output,
-    read_text_or_empty,
-    shell,
-    start,
-    wait_for_end,
-)
+from tests.support.attempts import get_runner_pid, is_alive, leave_unstarted_attempt, output_file, read_text_or_empty
 from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
 from warrener.targets import attempt_dir, local
 from warrener.targets.base import Job, JobActive
 from warrener.targets.local import LocalTarget
+from warrener_plugins.testing.targets import ENV, REF, get_deadline_s, read_output, shell, start_job, wait_for_end
 
 
 class TestEnds:
     async def test_error_names_missing_command(self, target, job):
-        ended = await wait_for_end(target, await start(target, job("no-such-command-here")))
+        ended = await wait_for_end(target, await start_job(target, job("no-such-command-here")))
         assert ended.error == "the command no-such-command-here cannot be started: there is no such file"
 
     async def test_non_executable_command_reports_permission_denied(self, target, job, tmp_path):
         (tmp_path / "plain").write_text("hello")
         (tmp_path / "plain").chmod(0o600)
-        ended = await wait_for_end(target, await start(target, job("./plain")))
+        ended = await wait_for_end(target, await start_job(target, job("./plain")))
         assert "permission denied" in ended.error
 
     async def test_missing_script_interpreter_is_reported(self, target, job, tmp_path):
         (tmp_path / "from-windows").write_bytes(b"#!/bin/sh\r\necho hello\r\n")
         (tmp_path / "from-windows").chmod(0o700)
-        ended = await wait_for_end(target, await start(target, job("./from-windows")))
+        ended = await wait_for_end(target, await start_job(target, job("./from-windows")))
         assert "the file exists, but its interpreter does not" in ended.error
 
     async def test_missing_working_directory_is_reported(self, target, tmp_path, monkeypatch):
         work = Job(argv=["true"], directory=tmp_path / "away", env=ENV)
         await leave_unstarted_attempt(target, work, monkeypatch)
         (tmp_path / "away").rmdir()
-        ended = await wait_for_end(target, await start(target, work))
+        ended = await wait_for_end(target, await start_job(target, work))
         assert "away cannot be entered: there is no such file" in ended.error
 
 
@@ -62,7 +50,7 @@ class TestPolling:
             return settle(directory, process)
 
         monkeypatch.setattr(local.disk, "resolve_final_state", settled)
-        first, second = await start(target, job("true"), ref=slow), await start(target, job("true"))
+        first, second = await start_job(target, job("true"), ref=slow), await start_job(target, job("true"))
         await wait_until(lambda: not is_alive(get_runner_pid(target, first)))
         seen = await target.poll([first, second], 60)
         cleared.set()
@@ -73,7 +61,7 @@ class TestPolling:
         await leave_unstarted_attempt(target, job("true"), monkeypatch)
         [found] = await target.list_jobs()
         assert (await target.poll([found], 0))[REF].phase == "waiting"
-        assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
+        assert (await wait_for_end(target, await start_job(target, job("true")))).exit_code == 0
 
 
 class TestOnce:
@@ -82,7 +70,7 @@ class TestOnce:
         await leave_unstarted_attempt(target, work, monkeypatch)
         (found,) = await LocalTarget(tmp_path / "attempts").list_jobs()
         assert found.ref == REF
-        ended = await wait_for_end(target, await start(target, work))
+        ended = await wait_for_end(target, await start_job(target, work))
         assert ended.exit_code == 0
         assert read_text_or_empty(tmp_path / "count") == "ran\n"
 
@@ -92,13 +80,13 @@ class TestOnce:
         [found] = await target.list_jobs()
         await target.kill(found, "cancelled")
         assert "never started" in (await wait_for_end(target, found)).reason
-        assert "never started" in (await wait_for_end(target, await start(target, work))).reason
+        assert "never started" in (await wait_for_end(target, await start_job(target, work))).reason
         assert read_text_or_empty(tmp_path / "count") == ""
 
 
 class TestOutlivesItsWorker:
     async def test_clean_up_removes_all_files_and_is_idempotent(self, target, job, tmp_path):
-        started = await start(target, job("true"))
+        started = await start_job(target, job("true"))
         await wait_for_end(target, started)
         await target.clean_up(started)
         assert await target.list_jobs() == []
@@ -108,7 +96,7 @@ class TestOutlivesItsWorker:
         await target.kill(started, "cancelled")
 
     async def test_no_zombie_is_left(self, target, job):
-        started = await start(target, job("true"))
+        started = await start_job(target, job("true"))
         pid = get_runner_pid(target, started)
         await wait_for_end(target, started)
         await wait_until(lambda: not Path(f"/proc/{pid}").exists())
@@ -117,7 +105,7 @@ class TestOutlivesItsWorker:
 class TestSecrets:
     async def test_secrets_reach_only_command(self, target, job, tmp_path):
         script = 'echo "$PASSWORD" > new; mv new told; while [ ! -e go ]; do sleep 0.02; done'
-        started = await start(target, job(*shell(script), secrets={"PASSWORD": "canary-7261"}))
+        started = await start_job(target, job(*shell(script), secrets={"PASSWORD": "canary-7261"}))
         await wait_until((tmp_path / "told").exists)
         assert read_text_or_empty(tmp_path / "told") == "canary-7261\n"
         runner = Path(f"/proc/{get_runner_pid(target, started)}")
@@ -128,12 +116,12 @@ class TestSecrets:
             assert b"canary" not in path.read_bytes(), path
 
     async def test_attempt_directory_is_private(self, target, job):
-        started = await start(target, job("true"))
+        started = await start_job(target, job("true"))
         await wait_for_end(target, started)
         assert target.get_attempt_dir(started.ref).stat().st_mode & 0o777 == 0o700
 
     async def test_command_does_not_inherit_worker_environment(self, target, job, monkeypatch):
         monkeypatch.setenv("WARRENER_BROKER", "amqp://user:canary@host")
-        started = await start(target, job("env"))
+        started = await start_job(target, job("env"))
         await wait_for_end(target, started)
         assert "canary" not in str(await read_output(target, started))

@@ -15,40 +15,40 @@ from tests.support.attempts import (
     output_file,
     python,
     read_text_or_empty,
-    shell,
-    start,
-    wait_for_end,
 )
 from tests.support.waiting import wait_until
 from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
+from warrener_plugins.testing.targets import shell, start_job, wait_for_end
 
 
 class TestStops:
     async def test_job_killed_before_start_never_runs(self, target, job, tmp_path):
-        started = await start(target, job(*shell("echo ran >> count")), lease_s=-1)
+        started = await start_job(target, job(*shell("echo ran >> count")), lease_s=-1)
         await wait_for_end(target, started)
         for name in ("runner", "end.json"):
             (target.get_attempt_dir(started.ref) / name).unlink()
         (target.get_attempt_dir(started.ref) / "unstarted").touch()
         target = LocalTarget(tmp_path / "attempts")
         await target.kill(started, "cancelled")
-        assert (await wait_for_end(target, await start(target, job("true")))).stop_reason == "cancelled"
+        assert (await wait_for_end(target, await start_job(target, job("true")))).stop_reason == "cancelled"
         assert read_text_or_empty(tmp_path / "count") == ""
 
     async def test_lease_expiry_stops_job_without_worker(self, target, job):
-        started = await start(target, job("sleep", "60"), lease_s=0.3)
+        started = await start_job(target, job("sleep", "60"), lease_s=0.3)
         await wait_until((target.get_attempt_dir(started.ref) / "end.json").exists)
         assert (await wait_for_end(target, started)).stop_reason == "lease"
         assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_job_with_expired_lease_does_not_start(self, target, job, tmp_path):
-        started = await start(target, job(*shell("echo ran >> count")), lease_s=-1)
+        started = await start_job(target, job(*shell("echo ran >> count")), lease_s=-1)
         assert (await wait_for_end(target, started)).stop_reason == "lease"
         assert read_text_or_empty(tmp_path / "count") == ""
 
     async def test_job_that_ignores_sigterm_is_killed(self, target, job, tmp_path):
-        started = await start(target, job(*shell("trap '' TERM; touch set; sleep 60 & wait; sleep 60"), grace_s=0.3))
+        started = await start_job(
+            target, job(*shell("trap '' TERM; touch set; sleep 60 & wait; sleep 60"), grace_s=0.3)
+        )
         await wait_until((tmp_path / "set").exists)
         await target.kill(started, "cancelled")
         ended = await wait_for_end(target, started)
@@ -56,14 +56,14 @@ class TestStops:
         assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_frozen_command_is_stopped(self, target, job):
-        started = await start(target, job(*shell("kill -STOP $$; sleep 60"), grace_s=0.5))
+        started = await start_job(target, job(*shell("kill -STOP $$; sleep 60"), grace_s=0.5))
         command = await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
         await wait_until(lambda: Path(f"/proc/{command}/stat").read_text().rpartition(")")[2].split()[0] == "T")
         await target.kill(started, "cancelled")
         assert (await wait_for_end(target, started)).stop_reason == "cancelled"
 
     async def test_job_that_froze_its_runner_is_stopped(self, target, job):
-        started = await start(target, job(*shell("kill -STOP $PPID; sleep 60"), grace_s=0.5))
+        started = await start_job(target, job(*shell("kill -STOP $PPID; sleep 60"), grace_s=0.5))
         await wait_until(lambda: state_of_runner(target, started) == "T")
         await target.kill(started, "cancelled")
         assert (await wait_for_end(target, started)).stop_reason == "cancelled"
@@ -71,7 +71,7 @@ class TestStops:
     async def test_job_that_keeps_freezing_its_runner_is_killed(self, target, job, monkeypatch):
         monkeypatch.setattr("warrener.targets.local.STOP_TIMEOUT_S", 1.0)
         script = "trap '' TERM; while :; do kill -STOP $PPID; done"
-        started = await start(target, job(*shell(script), grace_s=60))
+        started = await start_job(target, job(*shell(script), grace_s=60))
         await wait_until(lambda: state_of_runner(target, started) == "T")
         await target.kill(started, "cancelled")
         assert "the runner died" in (await wait_for_end(target, started)).reason
@@ -120,19 +120,19 @@ while time.monotonic() < end:
 
 class TestNothingIsLeft:
     async def test_daemon_is_killed_when_command_exits(self, target, job, tmp_path):
-        ended = await wait_for_end(target, await start(target, job(*python(DAEMON))))
+        ended = await wait_for_end(target, await start_job(target, job(*python(DAEMON))))
         assert ended.exit_code == 0
         assert not is_alive(int(read_text_or_empty(tmp_path / "daemon")))
 
     async def test_daemon_is_killed_when_job_is_stopped(self, target, job, tmp_path):
-        started = await start(target, job(*python(DAEMON + "\ntime.sleep(60)"), grace_s=0.2))
+        started = await start_job(target, job(*python(DAEMON + "\ntime.sleep(60)"), grace_s=0.2))
         daemon = int(await wait_until(lambda: read_text_or_empty(tmp_path / "daemon")))
         await target.kill(started, "cancelled")
         await wait_for_end(target, started)
         assert not is_alive(daemon)
 
     async def test_rapidly_forking_processes_are_all_killed(self, target, job, tmp_path):
-        started = await start(target, job(*python(STORM), grace_s=0.1))
+        started = await start_job(target, job(*python(STORM), grace_s=0.1))
         await wait_until(
             lambda: (tmp_path / "storm").exists() or (target.get_attempt_dir(started.ref) / "end.json").exists()
         )
@@ -143,7 +143,7 @@ class TestNothingIsLeft:
 
     async def test_processes_are_killed_when_runner_is_killed(self, target, job, tmp_path):
         script = "setsid sleep 300 & sleep 300 & echo $$ > pid; mv pid shell; wait"
-        started = await start(target, job(*shell(script)))
+        started = await start_job(target, job(*shell(script)))
         await wait_until((tmp_path / "shell").exists)
         os.kill(get_runner_pid(target, started), signal.SIGKILL)
         ended = await wait_for_end(target, started)
@@ -152,12 +152,14 @@ class TestNothingIsLeft:
 
     async def test_process_with_new_session_and_empty_environment_is_killed(self, target, job, tmp_path):
         escapes = "setsid env -i /bin/sh -c 'echo $$ > pid; exec /bin/sleep 300' &"
-        started = await start(target, job(*shell(f"{escapes} until [ -s pid ]; do sleep 0.01; done; kill -9 $PPID")))
+        started = await start_job(
+            target, job(*shell(f"{escapes} until [ -s pid ]; do sleep 0.01; done; kill -9 $PPID"))
+        )
         assert isinstance(await wait_for_end(target, started), JobLost)
         assert not is_alive(int(read_text_or_empty(tmp_path / "pid")))
 
     async def test_processes_of_lost_job_are_killed(self, target, job, tmp_path):
-        started = await start(target, job(*shell("setsid sleep 300 & touch there; wait")))
+        started = await start_job(target, job(*shell("setsid sleep 300 & touch there; wait")))
         await wait_until((tmp_path / "there").exists)
         assert not await is_lost(target, started)
         os.kill(get_runner_pid(target, started), signal.SIGKILL)
@@ -165,14 +167,14 @@ class TestNothingIsLeft:
         assert find_pids_with_env(str(output_file(target, started))) == []
 
     async def test_command_dies_with_runner_without_being_polled(self, target, job, tmp_path):
-        started = await start(target, job("sleep", "300"))
+        started = await start_job(target, job("sleep", "300"))
         command = await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
         os.kill(get_runner_pid(target, started), signal.SIGKILL)
         await wait_until(lambda: not is_alive(command))
         assert "the runner died" in (await wait_for_end(target, started)).reason
 
     async def test_sigterm_to_runner_from_other_process_is_reported_as_error(self, target, job):
-        started = await start(target, job("sleep", "300"))
+        started = await start_job(target, job("sleep", "300"))
         await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
         os.kill(get_runner_pid(target, started), signal.SIGTERM)
         ended = await wait_for_end(target, started)

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.attempts import REF
 from tests.support.waiting import wait_until
 from warrener.core.clock import SystemClock
 from warrener.core.errors import FencedError
@@ -23,6 +22,7 @@ from warrener.targets import failover
 from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.processes import ProcessIdentity
 from warrener.worker.failover import ActiveWorkerState, FailoverCoordinator
+from warrener_plugins.testing.targets import REF
 
 LEASE_S = 0.6
 
