@@ -157,11 +157,11 @@ def test_every_glossary_term_is_used() -> None:
 
 
 def test_every_workflow_field_and_filter_is_documented() -> None:
-    page = "".join((DOCS / name).read_text() for name in ("workflows.md", "branches.md", "maps.md"))
+    page = "".join(path.read_text() for path in DOCS.glob("*.md"))
     schema = build_json_schema()
     named = set(schema["properties"]) | set(filters.FILTERS)
     for definition in schema["$defs"].values():
-        named |= set(definition.get("properties", ()))
+        named |= {name for form in definition.get("anyOf", [definition]) for name in form.get("properties", ())}
     assert sorted(name for name in named if not re.search(rf"`{name}\b|\b{name}:|{{{name}:", page)) == []
 
 

@@ -38,6 +38,16 @@ class LimitUse(NamedTuple):
     keep: str = KEEP_FOR_ATTEMPT
 
 
+def merge_limit_uses(uses: Iterable[LimitUse]) -> tuple[LimitUse, ...]:
+    """Return each limit once, with its largest `units` and its longest `keep`."""
+    found: dict[str, LimitUse] = {}
+    for use in uses:
+        other = found.get(use.name, use)
+        keep = use.keep if other.keep == KEEP_FOR_ATTEMPT else other.keep
+        found[use.name] = LimitUse(use.name, max(use.units, other.units), keep)
+    return tuple(found.values())
+
+
 class StartRate(NamedTuple):
     """A token bucket that allows `starts` task starts every `per_s` seconds, and holds up to `burst` tokens."""
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
+from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -21,12 +22,14 @@ from pydantic import (
     ConfigDict,
     Field,
     PlainSerializer,
+    WithJsonSchema,
     model_validator,
 )
 
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.sizes import parse_size
+from warrener.core.shorthands import ParsedAs, ShortForm, ShortFormModel
+from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.validation import format_name, suggest_name
 
 if TYPE_CHECKING:
@@ -103,7 +106,18 @@ def _serialize_seconds(value: timedelta) -> float:
     return int(seconds) if seconds.is_integer() else seconds
 
 
-Duration = Annotated[timedelta, BeforeValidator(parse_duration), PlainSerializer(_serialize_seconds, return_type=float)]
+_DURATION_SCHEMA = {
+    "type": ["number", "string"],
+    "minimum": 0,
+    "pattern": r"^\s*(\d+(\.\d+)?\s*|(\d+(\.\d+)?\s*(ms|s|m|h|d)\s*)+)$",
+    "examples": ["30s", "1h30m"],
+}
+Duration = Annotated[
+    timedelta,
+    BeforeValidator(parse_duration),
+    WithJsonSchema(_DURATION_SCHEMA, mode="validation"),
+    PlainSerializer(_serialize_seconds, return_type=float),
+]
 """A duration field. It accepts seconds or text such as `30s`, `5m`, `2h`, `1d` and `500ms`, and serializes to seconds.
 """
 
@@ -163,7 +177,22 @@ def _serialize_growth(value: float | tuple[float, ...]) -> str | tuple[float, ..
 
 
 _Growth = float | tuple[float, ...]
-_GrowthSerializer = PlainSerializer(_serialize_growth)
+_MemoryBytes = Annotated[
+    int, BeforeValidator(_parse_bytes), WithJsonSchema({"type": ["integer", "string"], "pattern": SIZE_REGEX})
+]
+_FactorText = Annotated[str, Field(pattern=r"^[\d. ]+x *$")]
+_MemoryGrowth = Annotated[
+    _Growth,
+    BeforeValidator(
+        partial(_parse_growth, parse=_parse_bytes), json_schema_input_type=_FactorText | list[_MemoryBytes]
+    ),
+    PlainSerializer(_serialize_growth),
+]
+_TimeoutGrowth = Annotated[
+    _Growth,
+    BeforeValidator(partial(_parse_growth, parse=_parse_seconds), json_schema_input_type=_FactorText | list[Duration]),
+    PlainSerializer(_serialize_growth),
+]
 
 
 class GrowthLimits(BaseModel):
@@ -171,26 +200,23 @@ class GrowthLimits(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    memory: Annotated[int, BeforeValidator(_parse_bytes)] | None = None
+    memory: _MemoryBytes | None = None
+    """The maximum memory."""
     timeout: PositiveDuration | None = None
+    """The maximum timeout."""
 
 
 class ResourceGrowth(BaseModel):
-    """How the timeout and memory grow on retries: by a factor (`2x`) or in explicit steps (`[4GiB, 16GiB]`).
-
-    `max` sets upper bounds. If only one resource grows, `max` may be a plain value instead of a mapping.
-    """
+    """How the timeout and memory grow on retries: by a factor (`2x`) or in explicit steps (`[4GiB, 16GiB]`)."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    memory: (
-        Annotated[_Growth, BeforeValidator(lambda value: _parse_growth(value, _parse_bytes)), _GrowthSerializer] | None
-    ) = None
-    timeout: (
-        Annotated[_Growth, BeforeValidator(lambda value: _parse_growth(value, _parse_seconds)), _GrowthSerializer]
-        | None
-    ) = None
-    max: GrowthLimits = Field(default=GrowthLimits())
+    memory: _MemoryGrowth | None = None
+    """How the memory grows after an out-of-memory failure."""
+    timeout: _TimeoutGrowth | None = None
+    """How the timeout grows after a timeout."""
+    max: Annotated[GrowthLimits, ParsedAs(GrowthLimits | Duration | _MemoryBytes)] = GrowthLimits()
+    """The upper bounds. If only one resource grows, this may be a plain value instead of a mapping."""
 
     @model_validator(mode="before")
     @classmethod
@@ -274,7 +300,8 @@ def _parse_cause(value: Any) -> str:
     )
 
 
-CauseName = Annotated[str, BeforeValidator(_parse_cause)]
+_CAUSE_SCHEMA = {"anyOf": [{"enum": list(COUNTED_CAUSES)}, {"type": "string", "pattern": f"^{_EXIT.pattern}$"}]}
+CauseName = Annotated[str, BeforeValidator(_parse_cause), WithJsonSchema(_CAUSE_SCHEMA)]
 
 
 def _validate_override_size(change: Mapping[str, Mapping[str, Json]]) -> Mapping[str, Mapping[str, Json]]:
@@ -290,7 +317,7 @@ FailureNames = frozenset[str]
 """The names under which a retry policy can match a failed try, as returned by `get_failure_names`."""
 
 
-class RetryPolicy(BaseModel):
+class RetryPolicy(ShortFormModel):
     """How often, when, and after which failures a task is retried.
 
     Attempts that were lost with their worker do not count, because `on_lost` handles them. The delay before retry k is
@@ -298,34 +325,32 @@ class RetryPolicy(BaseModel):
     {count: 3}`.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
+    model_config = ConfigDict(defer_build=True)
+    short_form = ShortForm(
+        "count", (int,), "a number of retries, such as 3, or a mapping such as {count: 3, delay: 10s}"
+    )
 
     count: int = Field(default=0, ge=0, le=100, strict=True)
-    """The maximum number of retries after the first try."""
+    """The maximum number of retries after the first attempt."""
     delay: Duration = timedelta(seconds=10)
+    """The delay before the first retry."""
     backoff: float = Field(default=2.0, ge=1, le=10)
+    """The factor by which the delay grows after each further failure."""
     max_delay: Duration = timedelta(hours=1)
+    """The maximum delay."""
     on: tuple[CauseName, ...] | None = Field(default=None, max_length=_MAX_CAUSES)
-    """The failure causes to retry, or None for the default causes."""
+    """The failure causes to retry. The default is `exit`, `error`, `timeout`, `stage` and `env`."""
     not_on: tuple[CauseName, ...] = Field(default=(), max_length=_MAX_CAUSES)
     """The failure causes never to retry, even if `on` includes them."""
     grow: ResourceGrowth | None = None
+    """Increases the timeout or the memory for the next attempt."""
     change: ParamOverrides = Field(default={}, max_length=_MAX_CAUSES)
-    """For each failure cause, the parameters that override the run's parameters in later tries."""
+    """Parameter values for later attempts, by failure cause, as in `{timeout: {solver: fast}}`."""
     child: Literal["resume", "fresh", "always_resume"] = "resume"
     """Whether a retry resumes the task's failed child run or starts a new one.
 
     `always_resume` also resumes it after an upstream task has been rerun.
     """
-
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_a_count(cls, value: Any) -> Any:
-        if isinstance(value, int) and not isinstance(value, bool):
-            return {"count": value}
-        if isinstance(value, (dict, RetryPolicy)):
-            return value
-        raise ValueError("expected a number of retries, such as 3, or a mapping such as {count: 3, delay: 10s}")
 
     def should_retry(self, cause: str, exit_code: int | None = None) -> bool:
         """Return whether a failure with this cause and exit code is retryable, regardless of the retries left."""

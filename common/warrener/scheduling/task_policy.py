@@ -25,43 +25,47 @@ APPROVED_CAUSE = "approved"
 
 
 class Preference(BaseModel):
-    """A placement preference. A worker that does not satisfy it is treated as `weight` seconds slower.
-
-    A negative weight avoids the workers that satisfy the condition.
-    """
+    """A placement preference."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
 
     condition: str = Field(alias="if")
+    """A condition on the worker's attributes."""
     weight: int = Field(default=10, ge=-100, le=100, strict=True)
+    """The penalty in seconds for a worker that does not meet the condition.
+
+    A negative weight avoids the workers that meet it.
+    """
 
 
 class Spread(BaseModel):
-    """Spreads the tasks of a run that have this field across locations, such as hosts.
-
-    At most `max` of them run in one location at a time, or each one already there adds a penalty of `weight` seconds.
-    """
+    """Spreads the tasks of a run that have this field across locations, such as hosts."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     over: Literal["run"] = "run"
+    """The scope within which tasks are spread."""
     by: str = "host"
+    """The worker attribute that defines a location."""
     max: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
+    """The maximum number of concurrent tasks per location."""
     weight: int = Field(default=10, ge=0, le=100, strict=True)
+    """The penalty in seconds for each such task that is already at a location."""
 
 
 class Affinity(BaseModel):
-    """Places a task where the upstream tasks in `with` ran.
-
-    Without `with`, the task is placed where the run's first task with this field ran.
-    """
+    """Places a task where other tasks of its run ran."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
 
     tasks: tuple[str, ...] = Field((), alias="with")
+    """The upstream tasks to run near, which must be in `needs`. The default is the run's first task with this field."""
     by: str = "host"
+    """The worker attribute that defines a location."""
     weight: int = Field(default=20, ge=0, le=100, strict=True)
+    """The penalty in seconds for any other location."""
     required: bool = Field(default=False, strict=True)
+    """Whether the same location is required, not just preferred."""
 
 
 class AbortOnSpec(BaseModel):
@@ -70,16 +74,20 @@ class AbortOnSpec(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
 
     exit: int = Field(ge=0, le=255, strict=True)
+    """The exit code."""
     outcome: Literal["succeeded", "failed"] = Field(default="failed", alias="as")
+    """The outcome of the run."""
 
 
 class ApprovalPolicy(BaseModel):
-    """Makes a task wait for manual approval. `default` applies if nobody responds within `timeout`."""
+    """Makes a task wait for manual approval."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     timeout: PositiveDuration | None = None
+    """How long to wait for a response."""
     default: Literal["approve", "reject"] = "reject"
+    """The decision that applies after the timeout."""
 
 
 class TaskPolicy(BaseModel):

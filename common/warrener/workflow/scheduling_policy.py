@@ -21,6 +21,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.shorthands import ShortForm, ShortFormModel
 from warrener.core.validation import (
     JsonPath,
     Problem,
@@ -34,13 +35,13 @@ from warrener.core.validation import (
 )
 from warrener.db.base import Transaction
 from warrener.messages.base import NameText
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, parse_limit_uses
+from warrener.scheduling.limits import MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, merge_limit_uses, parse_limit_uses
 from warrener.scheduling.ordering import DEFAULT_SHARE_KEY
 from warrener.scheduling.retries import Duration, PositiveDuration, RetryPolicy
 from warrener.scheduling.task_policy import QueueOrder
 from warrener.workflow.planning.plan import RunContext, RunPlan, TaskPlan, add_limits
 from warrener.workflow.spec.base import SpecModel, validate_model
-from warrener.workflow.spec.task import ClassName, LimitList
+from warrener.workflow.spec.task import ClassName, LimitList, Priority
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.requirements import parse_requirement
 
@@ -54,8 +55,6 @@ _BUILT_IN_CLASSES: Mapping[str, dict[str, Json]] = {
 }
 _TASK_QUEUE_PATTERN = re.compile(r"env|stage|job(\.[a-z0-9-]{1,64})?|call\.[a-z0-9-]{1,64}")
 _MAX_LOW_PRIORITY_PERCENT = 25
-
-Priority = Annotated[int, Field(ge=0, le=9, strict=True)]
 
 
 def _validate_keys(entries: dict[str, Any]) -> dict[str, Any]:
@@ -90,16 +89,13 @@ class ReserveSpec(SpecModel):
         return {"slots": slots, **{name: value[name] for name in value.keys() - slots.keys()}}
 
 
-class ClassAccessSpec(SpecModel):
+class ClassAccessSpec(ShortFormModel):
     """The owners and projects that may use a class. A plain list is short for `owners`."""
+
+    short_form = ShortForm("owners", (list,), "a list of owners, or a mapping with owners: and projects:")
 
     owners: frozenset[NameText] = frozenset()
     projects: frozenset[NameText] = frozenset()
-
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_short_form(cls, value: Json) -> Json:
-        return {"owners": value} if isinstance(value, list) else value
 
 
 class TaskClassSpec(SpecModel):
@@ -392,18 +388,10 @@ def _get_class_overrides(
     quota = (
         [] if scheduling_policy.get_quota(run.owner).max_running is None else [LimitUse(QUOTA_PREFIX + run.owner, 1)]
     )
-    key = add_limits(task.scheduling_key, [*_merge_class_limits(task, fields), *quota])
+    # A task that uses one of the limits of its class may take more units or hold them longer, but never less.
+    uses = [*parse_limit_uses(task.scheduling_key.limits), *(limit.to_use() for limit in fields.limits), *quota]
+    key = add_limits(task.scheduling_key, merge_limit_uses(uses))
     return {"scheduling_key": key, "priority": priority, "policy": policy}
-
-
-def _merge_class_limits(task: TaskPlan, fields: TaskClassSpec) -> Iterator[LimitUse]:
-    """Yield the limits of a class. A task that uses the same limit may take more or hold it longer, but never less."""
-    task_uses = {use.name: use for use in parse_limit_uses(task.scheduling_key.limits)}
-    for use in fields.limits:
-        task_use = task_uses.get(use.name, use)
-        yield LimitUse(
-            use.name, max(use.units, task_use.units), use.keep if task_use.keep == KEEP_FOR_ATTEMPT else task_use.keep
-        )
 
 
 def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]:

@@ -30,6 +30,7 @@ from warrener.workflow.planning.map_items import (
 )
 from warrener.workflow.planning.unresolved_spec import build_unresolved_spec, render_spec, validate_spec
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
+from warrener.workflow.spec.task import format_invalid_limit_name
 from warrener.workflow.templates.compiler import (
     TemplateReferences,
     compile_expression,
@@ -368,11 +369,7 @@ def resolve_limit(
     """Render the name of one limit. Raise `InvalidWorkflowError` if the result is invalid."""
     name = _render_name(use.name, context, eval_budget, path)
     if not LIMIT_NAME_PATTERN.fullmatch(name) or name.startswith(QUOTA_PREFIX):
-        message = (
-            f"{describe_value(name)} is not a valid limit name; use up to 64 letters and digits, with . _ : "
-            "- between them"
-        )
-        raise InvalidWorkflowError(format_problems([Problem(path, message)]))
+        raise InvalidWorkflowError(format_problems([Problem(path, format_invalid_limit_name(name))]))
     return use._replace(name=name)
 
 

@@ -16,25 +16,38 @@ UNSUPPORTED_FIELDS = {
     "workflow": ("target",),
     "task": ("pool", "wait", "gang", "preemptible"),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),
-    "stage": (),
     "job": ("container", "containers", "image", "conda", "modules", "user"),
-    "call": (),
-    "switch": (),
     "approve": ("by",),
-    "need": (),
-    "for_each": (),
-}  # fmt: skip
-"""Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
-_MISPLACED_FIELD_HINTS = {
-    "workflow": dict.fromkeys(("on_site_lost", "requires", "prefer", "spread", "together"), "in defaults or in a task"),
-    "task": {
-        "target": "in the job: job: {target: hpc, …}",
-        **dict.fromkeys(("concurrency", "schedule", "datasets"), "at the top level, next to tasks:"),
-    },
-    "job": {"site": "in the task, next to job:"},
-    "env": {"site": "in the task, next to env:"},
 }
-"""Fields that are often written at the wrong level, each with a hint about where it belongs."""
+"""Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
+_MISPLACED_FIELD_MESSAGES = {
+    "workflow": {
+        name: f"'{name}' belongs in defaults or in a task"
+        for name in ("on_site_lost", "requires", "prefer", "spread", "together")
+    },
+    "task": {
+        "target": "'target' belongs in the job: job: {target: hpc, …}",
+        **{
+            name: f"'{name}' belongs at the top level, next to tasks:"
+            for name in ("concurrency", "schedule", "datasets")
+        },
+    },
+    "job": {
+        "site": "'site' belongs in the task, next to job:",
+        "setup": "can be set only in the targets file; see `warrener admin targets`",
+        "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
+        "code": "cannot be set per job; submit the code for all jobs with --dir",
+    },
+    "env": {"site": "'site' belongs in the task, next to env:"},
+}
+"""Fields that are often written in the wrong place, each with a message that says where it belongs."""
+_REJECTED_FIELD_MESSAGES = {
+    level: {name: f"'{name}' is not supported yet; remove it" for name in names}
+    | _MISPLACED_FIELD_MESSAGES.get(level, {})
+    for level, names in UNSUPPORTED_FIELDS.items()
+}
+_TEMPLATED_FIELDS = frozenset({"limits", "produces", "cache"})
+"""The fields that `validate_model` validates and that accept templates."""
 M = TypeVar("M", bound=BaseModel)
 
 
@@ -51,8 +64,9 @@ def validate_model(model: type[M], fields: Mapping[str, Json], path: JsonPath, p
         return model.model_validate(fields)
     except ValidationError as error:
         for problem, value in convert_validation_error(error, model, path):
-            templated = isinstance(value, str) and TEMPLATE_OPEN in value
-            hint = "; templates are allowed inside env, stage, job and call only" if templated else ""
+            is_template = isinstance(value, str) and TEMPLATE_OPEN in value
+            is_misplaced = is_template and _TEMPLATED_FIELDS.isdisjoint(problem.path[len(path) :])
+            hint = "; templates are allowed inside env, stage, job and call only" if is_misplaced else ""
             problems.append(Problem(problem.path, problem.message + hint))
         return None
 
@@ -61,18 +75,9 @@ def reject_unsupported_fields(
     fields: Mapping[str, Json], level: str, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json]:
     """Remove unimplemented and misplaced fields, and add a problem for each. Return the remaining fields."""
-    problems.extend(
-        Problem((*path, name), f"'{name}' is not supported yet; remove it")
-        for name in fields
-        if name in UNSUPPORTED_FIELDS[level]
-    )
-    misplaced = _MISPLACED_FIELD_HINTS.get(level, {})
-    problems.extend(
-        Problem((*path, name), f"'{name}' belongs {hint}") for name, hint in misplaced.items() if name in fields
-    )
-    return {
-        name: value for name, value in fields.items() if name not in UNSUPPORTED_FIELDS[level] and name not in misplaced
-    }
+    messages = _REJECTED_FIELD_MESSAGES.get(level, {})
+    problems.extend(Problem((*path, name), messages[name]) for name in fields if name in messages)
+    return {name: value for name, value in fields.items() if name not in messages}
 
 
 def validate_name(name: str, rule: NameRule, path: JsonPath, problems: list[Problem]) -> None:
@@ -82,11 +87,9 @@ def validate_name(name: str, rule: NameRule, path: JsonPath, problems: list[Prob
 
 
 class SpecModel(BaseModel):
-    """The base class for fields that users write. An unknown field is an error."""
+    """The base class for fields that users write. An unknown field is an error.
+
+    The docstring of each field is its description in the JSON Schema, which editors show to workflow authors.
+    """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
-
-
-def ensure_list(value: Json) -> Json:
-    """Wrap a single value in a list, and return a list or tuple unchanged."""
-    return value if isinstance(value, (list, tuple)) else [value]

@@ -13,41 +13,34 @@ from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from typing import Annotated, Any, Literal, NamedTuple
 
-from pydantic import AfterValidator, BeforeValidator, Field, TypeAdapter, ValidationError
+from pydantic import AfterValidator, Field, PlainValidator, TypeAdapter, ValidationError
 
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, describe_value
 from warrener.scheduling.joins import ON_CASE, ON_EACH
 from warrener.scheduling.maps import MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
-from warrener.workflow.spec.base import SpecModel, reject_unsupported_fields, validate_model
+from warrener.workflow.spec.base import SpecModel, validate_model
 from warrener.workflow.spec.kinds import UNRENDERED_CONTEXT, RelativePath
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 _PATH_ADAPTER = TypeAdapter(RelativePath)
 _PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
-_RESERVED_NAMES = (
-    "params",
-    "run",
-    "tasks",
-    "attempt",
-    "true",
-    "false",
-    "none",
-    "and",
-    "or",
-    "not",
-    "in",
-    "is",
-    "if",
-    "else",
-)
+_TEMPLATE_VARIABLES = ("params", "run", "tasks", "attempt")
+_TEMPLATE_KEYWORDS = ("true", "false", "none", "and", "or", "not", "in", "is", "if", "else")
 
 
 def _validate_variable_name(name: str) -> str:
-    if name in _RESERVED_NAMES:
+    if name in _TEMPLATE_VARIABLES or name in _TEMPLATE_KEYWORDS:
         raise ValueError(f"'{name}' is reserved in expressions; choose another name")
     return name
+
+
+def _validate_items(value: Json) -> Json:
+    if value is None or isinstance(value, (list, str)):
+        return value
+    raise ValueError(f"expected a list, or an expression such as params.days, got {describe_value(value)}")
 
 
 def _validate_tolerance(value: int | str) -> int | str:
@@ -56,32 +49,43 @@ def _validate_tolerance(value: int | str) -> int | str:
     return value
 
 
-class ForEachSpec(SpecModel):
+class ForEachSpec(ShortFormModel):
     """The settings of a task that runs once for each item of a list."""
 
-    over: Any = None
+    short_form = ShortForm("over", (list, str), "a list, an expression such as params.days, or a mapping with over:")
+
+    over: Annotated[Any, PlainValidator(_validate_items, json_schema_input_type=list[Any] | str | None)] = None
     """The items, as a list or as an expression that evaluates to a list."""
     literal: bool = Field(default=False, strict=True)
     """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
     lines: str | None = None
-    """A file whose lines are the items. If the file is next to the workflow, the loader has already embedded it."""
+    """A file with one item per line. It is next to the workflow file, or written by the task in `made_by`."""
     json_lines: str | None = None
+    """Like `lines`, but each line is a JSON value."""
     made_by: str | None = Field(default=None, min_length=1, max_length=128)
     """The task that writes the item file to the run directory."""
     matrix: dict[str, Any] = Field(default={}, max_length=20)
     """Named lists of values. Every combination of them is an item."""
     include: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
+    """Additional items for the matrix."""
     exclude: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
+    """Removes the combinations that have all values of an entry."""
     name: Annotated[str, AfterValidator(_validate_variable_name)] = Field(
         default="item", alias="as", pattern=r"^[A-Za-z_][A-Za-z0-9_]{0,63}$"
     )
+    """The name of the item variable in expressions and templates."""
     key: str | None = None
-    """An expression that derives the item's key, which becomes part of the item's task name."""
+    """An expression that names the task of each item. The default is the item's index."""
     batch: int | None = Field(default=None, ge=1, le=100_000, strict=True)
+    """Groups the items into lists of this size."""
     max_items: int = Field(default=1_000, ge=1, le=MAX_MAP_ITEMS, strict=True)
+    """A longer list is rejected before any item starts."""
     max_parallel: int | None = Field(default=None, ge=1, le=MAX_MAP_ITEMS, strict=True)
+    """The maximum number of items that run at the same time."""
     tolerate: Annotated[int | str, AfterValidator(_validate_tolerance)] = 0
+    """The number or percentage of items that may fail, such as 3 or `5%`."""
     on_failure: Literal["wait", "fail_fast"] = "wait"
+    """Whether to wait for the other items or to cancel them once `tolerate` is exceeded."""
 
     @property
     def templated_lists(self) -> dict[str, Json]:
@@ -100,39 +104,33 @@ class ForEachSpec(SpecModel):
         return {field: file for field, file in named.items() if file is not None}
 
 
-def parse_for_each(raw: Json, path: JsonPath, problems: list[Problem]) -> ForEachSpec | None:
-    """Parse `for_each`. A list or a string is short for `over`."""
-    fields = raw if isinstance(raw, dict) else {"over": raw}
-    found = validate_model(ForEachSpec, reject_unsupported_fields(fields, "for_each", path, problems), path, problems)
-    if found is None:
-        return None
-    if found.made_by is not None:
-        _validate_generated_file(found, path, problems)
-    elif file := found.lines or found.json_lines:
+def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Problem]:
+    """Yield a problem unless `for_each` has exactly one source of items. The loader has already embedded item files."""
+    if for_each.made_by is not None:
+        yield from _validate_generated_file(for_each, path)
+    elif file := for_each.lines or for_each.json_lines:
         message = (
             f"only the submitting client can read {file[:80]}; submit the workflow as a file, "
             "or list the items in over:"
         )
-        problems.append(Problem(path, f"{message}; if a task creates the file, add made_by: TASK"))
-    elif ("over" in fields) == bool(found.matrix):
-        problems.append(Problem(path, "set either over: with a list, or matrix: with lists to combine"))
-    if not found.matrix and (found.include or found.exclude):
-        problems.append(Problem(path, "include and exclude require matrix; otherwise list the items in over:"))
-    return found
+        yield Problem(path, f"{message}; if a task creates the file, add made_by: TASK")
+    elif (for_each.over is not None) == bool(for_each.matrix):
+        yield Problem(path, "set either over: with a list, or matrix: with lists to combine")
+    if not for_each.matrix and (for_each.include or for_each.exclude):
+        yield Problem(path, "include and exclude require matrix; otherwise list the items in over:")
 
 
-def _validate_generated_file(for_each: ForEachSpec, path: JsonPath, problems: list[Problem]) -> None:
+def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[Problem]:
     """Validate an item file that another task produces, as far as that is possible before rendering."""
     if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
-        problems.append(
-            Problem(path, "made_by requires exactly one of lines: and json_lines:, and no other source of items")
-        )
+        yield Problem(path, "made_by requires exactly one of lines: and json_lines:, and no other source of items")
     for field, file in for_each.files.items():
         try:
             _PATH_ADAPTER.validate_python(file, context=UNRENDERED_CONTEXT)
         except ValidationError:
-            message = f"{file[:80]!r} must be a relative path inside the run directory, without '..'"
-            problems.append(Problem((*path, field), message))
+            yield Problem(
+                (*path, field), f"{file[:80]!r} must be a relative path inside the run directory, without '..'"
+            )
 
 
 class Dependency(NamedTuple):
@@ -142,22 +140,21 @@ class Dependency(NamedTuple):
     condition: str | None = None
 
 
-def _normalize_cases(value: Json) -> Json:
-    return (value,) if isinstance(value, str) else value
+class DependencySpec(ShortFormModel):
+    """A dependency on an upstream task."""
 
-
-class DependencySpec(SpecModel):
-    """The long form of a dependency.
-
-    `case` selects one or more cases of a switch. With `each`, the task follows the upstream task item by item. With
-    `with_generated`, the task also depends on the tasks that the upstream task generates.
-    """
+    short_form = ShortForm("task", (str,), "a task's name, or {task: …, on: …}")
 
     task: str
+    """The upstream task."""
     on: Literal["succeeded", "failed", "done", "skipped"] | None = None
+    """The required outcome of the upstream task, by default `succeeded`. `done` means that it succeeded or failed."""
     each: bool = Field(default=False, strict=True)
+    """Whether to run once per item of the upstream task, as soon as that item has succeeded."""
     with_generated: bool = Field(default=False, strict=True)
-    case: Annotated[tuple[str, ...] | None, Field(min_length=1), BeforeValidator(_normalize_cases)] = None
+    """Whether to also depend on the tasks that the upstream task generates."""
+    case: Annotated[tuple[str, ...], Field(min_length=1), OneOrMany()] | None = None
+    """The case that the upstream switch must select, or a list of cases."""
 
 
 def parse_dependencies(raw: Json, path: JsonPath, problems: list[Problem]) -> tuple[Dependency, ...]:
@@ -178,10 +175,7 @@ def parse_dependencies(raw: Json, path: JsonPath, problems: list[Problem]) -> tu
 
 
 def _parse_dependency(item: Json, path: JsonPath, problems: list[Problem]) -> Dependency | None:
-    if not isinstance(item, dict):
-        problems.append(Problem(path, f"expected a task's name, or {{task: …, on: …}}, got {describe_value(item)}"))
-        return None
-    need = validate_model(DependencySpec, reject_unsupported_fields(item, "need", path, problems), path, problems)
+    need = validate_model(DependencySpec, item, path, problems)
     if need is None:
         return None
     if need.each:
@@ -250,9 +244,11 @@ class RepeatSpec(SpecModel):
     """The settings of a task that runs in a loop."""
 
     max: int = Field(ge=1, le=100_000, strict=True)
+    """The maximum number of iterations."""
     until: str | None = None
-    """An expression that ends the loop successfully when it is true. It can refer to the latest `output`."""
+    """An expression that ends the loop successfully when it is true, such as `output.error < 0.01`."""
     delay: Duration = timedelta()
+    """The delay between iterations."""
 
     def to_dict(self) -> dict[str, int | float | str | None]:
         """Return the settings in the form in which they are stored with the task."""

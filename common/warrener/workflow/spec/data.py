@@ -9,19 +9,26 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import timedelta
-from typing import Annotated, Literal, NamedTuple, Self
+from typing import Annotated, Any, Literal, NamedTuple, Self
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, ValidationError, model_validator
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    Field,
+    ValidationError,
+    model_validator,
+)
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.kinds import TaskKind
+from warrener.core.shorthands import OneOrMany, ParsedAs, ShortForm, ShortFormModel, accept_boolean, ensure_list
 from warrener.core.timezones import SECOND, get_timezone
 from warrener.core.validation import JsonPath, Problem, convert_validation_error, describe_value, format_name
 from warrener.messages.base import NameText
 from warrener.scheduling.partitions import RequiredQuality, validate_partition_path, validate_topic_name
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, parse_window
-from warrener.workflow.spec.base import SpecModel, ensure_list
+from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import Template, compile_expression, compile_template
 
@@ -66,14 +73,17 @@ _WindowText = Annotated[ShortText, AfterValidator(_validate_window)]
 
 
 class ConditionSpec(SpecModel):
-    """The base class for wait conditions. `timeout` counts from the first check, and is not reset by restarts."""
+    """The base class for wait conditions."""
 
     timeout: PositiveDuration | None = None
+    """How long to wait. It counts from the first check, and is not reset by restarts."""
 
 
 class _WindowConditionSpec(ConditionSpec):
     zone: Annotated[str, AfterValidator(_validate_timezone)] | None = None
+    """The time zone of the window. The default is the zone of the workflow's schedule, or else UTC."""
     at_least: int | None = Field(default=None, ge=1, le=MAX_WINDOW_MEMBERS, strict=True)
+    """How many members of the window are enough. The default is all of them."""
 
     def _validate_window_size(self, text: str, *, is_counted: bool) -> None:
         window = parse_window(text)
@@ -90,7 +100,9 @@ class RunsConditionSpec(_WindowConditionSpec):
     """Waits for the runs of a workflow within a window."""
 
     workflow: NameText
+    """The workflow whose runs to wait for, or `self`."""
     runs: _WindowText
+    """The window of runs, relative to the logical time of this run."""
     before_first: Literal["ignore", "wait", "fail"] | None = None
     """What to do if the window reaches back before the workflow's first run.
 
@@ -98,7 +110,9 @@ class RunsConditionSpec(_WindowConditionSpec):
     it is `fail`.
     """
     skipped: Literal["ok", "fail"] = "fail"
+    """Whether a skipped occurrence counts as met, or fails the wait."""
     failed: Literal["fail", "wait"] = "fail"
+    """Whether a failed run fails the wait, or the task waits for it to be rerun."""
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
@@ -110,14 +124,20 @@ class DatasetConditionSpec(_WindowConditionSpec):
     """Waits for one partition of a data set, or for one partition per `day` or `time` in a window."""
 
     dataset: DataPath
+    """The path of the partition, which begins with the name of the data set."""
     days: _WindowText | None = None
+    """A window of days, with one partition for each. `dataset` can use `day`."""
     times: (
         Annotated[ShortText, AfterValidator(lambda text: text if TEMPLATE_OPEN in text else _validate_window(text))]
         | None
     ) = None
+    """A window of times, with one partition for each. `dataset` can use `time`."""
     step: int = Field(default=1, ge=1, le=10_000, strict=True)
+    """The distance between the members of the window, in its unit."""
     quality: RequiredQuality = "announced"
+    """Whether any announced version is enough, or it must have passed its checks."""
     max_age: PositiveDuration | None = None
+    """The maximum age of the version."""
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
@@ -137,11 +157,16 @@ class DatasetConditionSpec(_WindowConditionSpec):
 class EventConditionSpec(ConditionSpec):
     """Waits for one event of each name, or for the number of events given in `first`."""
 
-    event: Annotated[tuple[TopicName, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
+    event: Annotated[tuple[TopicName, ...], Field(min_length=1, max_length=20), OneOrMany()]
+    """The name of the event, or a list of names."""
     key: ShortText | None = None
+    """The key that the event must have."""
     match: ShortText | None = None
+    """An expression over `event` that must be true."""
     lookback: RetainedDuration = timedelta(hours=1)
+    """How long before the start of the wait the event may have arrived."""
     first: int | None = Field(default=None, ge=1, le=100, strict=True)
+    """The number of events that is enough. The default is one of each name."""
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
@@ -156,15 +181,20 @@ class EventConditionSpec(ConditionSpec):
 
 class _SensorSpec(ConditionSpec):
     every: PollInterval = timedelta(seconds=30)
+    """The interval between checks."""
     stable: Duration = timedelta()
+    """How long the result must stay unchanged."""
     site: NameText | None = None
+    """The site whose workers run the checks."""
 
 
 class FileSensorSpec(_SensorSpec):
     """Waits for a file or directory, until its size is unchanged for `stable` or its `done` marker exists."""
 
     file: ShortText
+    """The file or directory to wait for."""
     done: ShortText | None = None
+    """A marker file that signals that it is complete."""
 
     @model_validator(mode="after")
     def _reject_wildcard(self) -> Self:
@@ -177,6 +207,7 @@ class HttpSensorSpec(_SensorSpec):
     """Waits until a URL responds with status 200."""
 
     http: ShortText
+    """The URL to wait for."""
 
     @model_validator(mode="after")
     def _validate_url(self) -> Self:
@@ -203,33 +234,45 @@ def get_condition_type(condition: Json) -> str | None:
 
 
 MAX_CONDITIONS, MAX_PRODUCED_DATASETS, MAX_CHECKS = 20, 100, 50
+_Condition = RunsConditionSpec | DatasetConditionSpec | EventConditionSpec | FileSensorSpec | HttpSensorSpec
+AwaitsField = Annotated[Any, ParsedAs(_Condition | list[_Condition] | None)]
+"""The `awaits` field of a task or a workflow, which `parse_awaits` validates."""
 DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - a variable name, not a secret
 CACHED_ENV_VAR = "WARRENER_CACHED"
 _DATA_ENV_VARS = {"defer": (DEFER_TOKEN_ENV_VAR, "{{ defer_token }}"), "cache": (CACHED_ENV_VAR, "1")}
 _ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|CPUS|MEMORY|GPUS|WORKER)[A-Z_]*")
 
 
-class ProducedDatasetSpec(SpecModel):
-    """A partition that the task announces when it succeeds. A failed check in `checks` blocks it; `warn` only warns."""
+class ProducedDatasetSpec(ShortFormModel):
+    """A partition that the task announces when it succeeds."""
+
+    short_form = ShortForm("dataset", (str,), "the path of a partition, or a mapping with dataset:")
 
     dataset: DataPath
+    """The path of the partition, which begins with the name of the data set."""
     digest: ShortText | None = None
+    """Identifies the partition's content."""
     uri: ShortText | None = None
+    """The location of the data."""
     checks: dict[TopicName, ShortText] = Field(default={}, max_length=MAX_CHECKS // 2)
+    """Named expressions that must be true. A failed check blocks the partition."""
     warn: dict[TopicName, ShortText] = Field(default={}, max_length=MAX_CHECKS // 2)
+    """Named expressions that should be true. A failed one only warns."""
 
 
 class CacheSpec(SpecModel):
-    """Reuses the result of identical work within a scope, until `ttl` expires.
-
-    The default scope is `project` for the automatic key, and `task` for an explicit key.
-    """
+    """Reuses the result of identical work."""
 
     key: ShortText = "auto"
+    """A template that identifies the work. `auto` derives the key from the task and its inputs."""
     scope: Literal["task", "workflow", "owner", "project"] = "project"
+    """Who shares the result. The default is `project` for the automatic key, and `task` for an explicit key."""
     ttl: PositiveDuration = timedelta(days=30)
+    """How long the result may be reused."""
     version: int = Field(default=1, ge=0, le=2**31, strict=True)
+    """A number to increase in order to ignore earlier results."""
     inputs: Literal["digest", "fast"] = "digest"
+    """Whether input files are compared by content (`digest`), or by size and modification time (`fast`)."""
 
     @model_validator(mode="before")
     @classmethod
@@ -239,10 +282,12 @@ class CacheSpec(SpecModel):
 
 
 class DeferSpec(SpecModel):
-    """Lets an external system complete the task later. `every` is the interval for polling an external job."""
+    """Lets an external system complete the task later."""
 
     timeout: PositiveDuration | None = None
+    """How long to wait for the completion."""
     every: PollInterval = timedelta(seconds=30)
+    """The interval for polling an external job."""
 
 
 def validate_to_dict(model: type[BaseModel], raw: Json, path: JsonPath, problems: list[Problem]) -> dict[str, Json]:
@@ -256,8 +301,14 @@ def validate_to_dict(model: type[BaseModel], raw: Json, path: JsonPath, problems
 
 def parse_awaits(raw: Json, path: JsonPath, problems: list[Problem]) -> list[dict[str, Json]]:
     """Parse the conditions in `awaits`."""
+    conditions = [] if raw is None else ensure_list(raw)
+    if len(conditions) > MAX_CONDITIONS:
+        problems.append(
+            Problem((*path, "awaits"), f"has {len(conditions):,} items, and the maximum is {MAX_CONDITIONS}")
+        )
     found = []
-    for item_path, condition in _enumerate_items(raw, MAX_CONDITIONS, (*path, "awaits"), problems):
+    for n, condition in enumerate(conditions[:MAX_CONDITIONS]):
+        item_path = (*path, "awaits", n)
         if (condition_type := get_condition_type(condition)) is None:
             got = (
                 format_name(", ".join(condition))
@@ -271,43 +322,32 @@ def parse_awaits(raw: Json, path: JsonPath, problems: list[Problem]) -> list[dic
     return found
 
 
+class TaskDataSpec(SpecModel):
+    """The data fields of a task."""
+
+    awaits: AwaitsField = None
+    """Runs, data, events, files and URLs to wait for."""
+    produces: (
+        Annotated[tuple[ProducedDatasetSpec, ...], Field(max_length=MAX_PRODUCED_DATASETS), OneOrMany()] | None
+    ) = None
+    """The data set partitions that the task announces when it succeeds."""
+    cache: Annotated[CacheSpec | None, accept_boolean(CacheSpec, "{ttl: 7d}")] = None
+    """Reuses the result of identical work."""
+    defer: Annotated[DeferSpec | None, accept_boolean(DeferSpec, "{timeout: 7d}")] = None
+    """Lets an external system complete the task later."""
+
+
 def parse_task_data(
-    fields: Mapping[str, Json], kind: TaskKind, path: JsonPath, problems: list[Problem]
+    task: TaskDataSpec, fields: Mapping[str, Json], kind: TaskKind, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json]:
-    """Parse the data fields of a task. The result is empty for most tasks."""
-    products = _enumerate_items(fields.get("produces"), MAX_PRODUCED_DATASETS, (*path, "produces"), problems)
-    data: dict[str, Json] = {
-        "awaits": parse_awaits(fields.get("awaits"), path, problems),
-        "produces": [
-            validate_to_dict(
-                ProducedDatasetSpec,
-                {"dataset": produced} if isinstance(produced, str) else produced,
-                item_path,
-                problems,
-            )
-            for item_path, produced in products
-        ],
+    """Return the data fields of a task as JSON. `fields` is the task as written. The result is empty for most tasks."""
+    data = {
+        "awaits": parse_awaits(task.awaits, path, problems),
+        **task.model_dump(mode="json", include={"produces", "cache", "defer"}, exclude_none=True),
     }
-    for name, model, duration_field in (("cache", CacheSpec, "ttl"), ("defer", DeferSpec, "timeout")):
-        if not isinstance(raw := fields.get(name), dict | bool | None):
-            problems.append(
-                Problem(
-                    (*path, name),
-                    f"expected true, or a mapping such as {{{duration_field}: 7d}}, got {describe_value(raw)}",
-                )
-            )
-        elif raw is not None and raw is not False:
-            data[name] = validate_to_dict(model, {} if raw is True else raw, (*path, name), problems)
     data = {name: value for name, value in data.items() if value}
     problems.extend(Problem((*path, name), message) for name, message in _find_conflicts(data, fields, kind))
     return data
-
-
-def _enumerate_items(raw: Json, max_items: int, path: JsonPath, problems: list[Problem]) -> list[tuple[JsonPath, Json]]:
-    items = [] if raw is None else ensure_list(raw)
-    if len(items) > max_items:
-        problems.append(Problem(path, f"has {len(items):,} items, and the maximum is {max_items}"))
-    return [((*path, n), item) for n, item in enumerate(items[:max_items])]
 
 
 def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: TaskKind) -> Iterator[tuple[str, str]]:
@@ -319,13 +359,8 @@ def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: 
     if "produces" in data and kind in (TaskKind.SWITCH, TaskKind.APPROVE):
         yield "produces", "a switch or approval task cannot produce data"
     if "cache" in data and (found := _ATTEMPT_ENV_VAR_PATTERN.search(dump_json(fields.get(kind)))):
-        yield (
-            "cache",
-            (
-                f"the task uses {found[0][:40]}, which is not part of the cache key, "
-                "so another run could get a wrong result"
-            ),
-        )
+        reason = f"the task uses {found[0][:40]}, which is not part of the cache key"
+        yield "cache", f"{reason}, so another run could get a wrong result"
 
 
 def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str, Json]) -> dict[str, Json]:

@@ -8,32 +8,35 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
 from warrener.core.json_utils import Json
+from warrener.core.shorthands import OneOrMany
 from warrener.core.validation import JsonPath, Problem
 from warrener.messages.base import NameText
-from warrener.workflow.spec.base import SpecModel, ensure_list
+from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.spec.data import validate_to_dict
 
 EXTERNAL_FIELD, LAUNCH_FUNCTION = "external", "launch"
 TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - an argument name, not a secret
-_FormatList = Annotated[tuple[NameText, ...], Field(max_length=20), BeforeValidator(ensure_list)]
+_FormatList = Annotated[tuple[NameText, ...], Field(max_length=20), OneOrMany()]
 
 
 class ExternalJobSpec(SpecModel):
-    """A job that an external system runs. `reads` and `writes` override the data formats that its adapter declares."""
+    """A job that an external system runs."""
 
     name: NameText
+    """The name of the external system."""
     args: dict[str, Any] = Field(default={})
+    """The arguments for the system's adapter."""
     reads: _FormatList | None = None
+    """The data formats that the job reads. The default is what the adapter declares."""
     writes: _FormatList | None = None
+    """The data formats that the job writes. The default is what the adapter declares."""
 
 
-def convert_to_call(
-    fields: Mapping[str, Json], timeout_s: float | None, path: JsonPath, problems: list[Problem]
-) -> dict[str, Json] | None:
-    """Rewrite an external job as `call` and `defer`, moving the timeout to `defer`. Return None if it is invalid."""
+def convert_to_call(fields: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> dict[str, Json] | None:
+    """Return the `call` section that launches the external job of a task, or None if the task is invalid."""
     problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
     external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
@@ -45,11 +48,10 @@ def convert_to_call(
     problems.extend(Problem((*path, *subpath), "cannot be combined with external; remove it") for subpath in conflicts)
     if len(problems) > problem_count:
         return None
-    call = {
+    return {
         "function": f"{external_spec['name']}.{LAUNCH_FUNCTION}",
         "args": {**external_spec["args"], TOKEN_ARGUMENT: "{{ defer_token }}"},
     }
-    return {**fields, "call": call, "defer": {**({} if defer is True else defer), "timeout": timeout_s}}
 
 
 def has_external_jobs(definition: Mapping[str, Json]) -> bool:

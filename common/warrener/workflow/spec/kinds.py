@@ -22,22 +22,55 @@ from pydantic import (
     ConfigDict,
     Field,
     StringConstraints,
+    TypeAdapter,
     ValidationInfo,
+    WithJsonSchema,
     field_validator,
     model_validator,
 )
+from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.credentials import SecretReference
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
 from warrener.core.posix import build_script_command, normalize_path
-from warrener.core.sizes import parse_size
+from warrener.core.shorthands import ParsedAs
+from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_queues import is_target_name
 from warrener.core.validation import format_name, has_scheme, suggest_name
 from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
+from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
+
+NON_TEMPLATE_FIELDS = frozenset(
+    {"function", "once", "manager", "lock", "time", "application", "target", "options", "files", "cases"}
+)
+"""The fields that must be valid as written. In other fields, a template is validated once it is rendered."""
+
+
+TemplateText = Annotated[str, StringConstraints(pattern=r"\{\{")]
+"""A string that contains a template."""
+
+
+def _allow_templates(schema: dict[str, Any]) -> None:
+    """Change the JSON Schema of a model so that a template can stand for the value of a field."""
+    for name, field in schema["properties"].items():
+        if name not in NON_TEMPLATE_FIELDS:
+            default = {"default": field.pop("default")} if "default" in field else {}
+            schema["properties"][name] = {"anyOf": [field, TypeAdapter(TemplateText).json_schema()], **default}
+
+
+class KindSpec(SpecModel):
+    """The base class for the kind-specific sections and their parts."""
+
+    model_config = ConfigDict(populate_by_name=True, json_schema_extra=_allow_templates)
+
+    def to_payload(self) -> dict[str, Json]:
+        """Return the spec as the JSON payload of a dispatch, without the fields that have their default values."""
+        return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
+
 
 MIN_RESOURCE_BYTES: Final = 1024**2
 """A memory or disk request below this size is assumed to be missing its unit."""
@@ -74,7 +107,19 @@ def _validate_batch_options(value: dict[str, str]) -> dict[str, str]:
     return value
 
 
-BatchOptions = Annotated[dict[str, str], AfterValidator(_validate_batch_options)]
+_BATCH_OPTIONS_SCHEMA = {
+    "type": "object",
+    "properties": {
+        name: {
+            "type": "string",
+            "pattern": f"^{option.pattern}$",
+            "description": f"The batch system's `{name}` option.",
+        }
+        for name, option in BATCH_OPTION_PATTERNS.items()
+    },
+    "additionalProperties": False,
+}
+BatchOptions = Annotated[dict[str, str], AfterValidator(_validate_batch_options), WithJsonSchema(_BATCH_OPTIONS_SCHEMA)]
 """A job's options for its batch system."""
 
 
@@ -107,25 +152,29 @@ def _validate_size_range(value: int) -> int:
 
 
 def _reject_template(value: Any) -> Any:
-    if isinstance(value, str) and "{{" in value:
+    if isinstance(value, str) and TEMPLATE_OPEN in value:
         raise ValueError("this sets the task's timeout, which cannot be a template; write a duration such as 2h")
     return value
 
 
-ByteSize = Annotated[int, AfterValidator(_validate_size_range), BeforeValidator(_parse_size)]
+ByteSize = Annotated[
+    int,
+    AfterValidator(_validate_size_range),
+    BeforeValidator(_parse_size),
+    WithJsonSchema({"type": ["string", "integer"], "pattern": SIZE_REGEX, "minimum": MIN_RESOURCE_BYTES}),
+]
 """A size in bytes, which users write with a unit."""
 
 
-class ResourcesSpec(BaseModel):
-    """The resources that one attempt requests. None means the target's default."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
+class ResourcesSpec(KindSpec):
+    """The resources that one attempt requests. The target's defaults apply to those that are not set."""
 
     cpus: Annotated[float, Field(ge=0.01, le=100_000, allow_inf_nan=False)] | None = None
     """The number of CPU cores. 0.5 means half the time of one core."""
     memory: Annotated[ByteSize, BeforeValidator(_reject_auto)] | None = None
-    """The total memory for all of the job's processes."""
+    """The total memory for all of the job's processes, such as `500MB` or `8GiB`."""
     gpus: Annotated[int, Field(ge=0, le=1_000), BeforeValidator(_require_gpu_count)] | None = None
+    """The number of GPUs."""
     disk: ByteSize | None = None
     """The disk space for the files that the job writes."""
     nodes: Annotated[int, Field(ge=1, le=100_000)] | None = None
@@ -133,7 +182,7 @@ class ResourcesSpec(BaseModel):
     tasks: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
     """The number of processes that `srun` or `mpirun` starts, each with `cpus` cores. The default is one per node."""
     time: Annotated[PositiveDuration, BeforeValidator(_reject_template)] | None = None
-    """The batch system term for the task's `timeout`. It is moved to the task's policy."""
+    """The batch system term for the task's `timeout`. Set only one of the two."""
 
     @model_validator(mode="after")
     def _validate_task_count(self) -> Self:
@@ -217,21 +266,13 @@ def _is_unrendered(info: ValidationInfo, *values: str | None) -> bool:
     return unrendered and any(value is not None and TEMPLATE_OPEN in value for value in values)
 
 
-ProcessText = Annotated[str, BeforeValidator(_coerce_to_string), AfterValidator(_reject_nul)]
+ProcessText = Annotated[
+    str, BeforeValidator(_coerce_to_string, json_schema_input_type=str | float | bool), AfterValidator(_reject_nul)
+]
 RelativePath = Annotated[str, AfterValidator(validate_relative_path)]
 EnvName = Annotated[str, StringConstraints(pattern=_ENV_NAME_REGEX)]
 CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]{0,126}[A-Za-z0-9])?$")]
 """The name of a switch case. It may contain letters, digits, `_` and `-`."""
-
-
-class KindSpec(BaseModel):
-    """The base class for the kind-specific sections. Instances are immutable, and an unknown field is an error."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
-
-    def to_payload(self) -> dict[str, Json]:
-        """Return the spec as the JSON payload of a dispatch, without the fields that have their default values."""
-        return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
 
 
 def _validate_requirement(value: str, info: ValidationInfo) -> str:
@@ -257,13 +298,15 @@ class EnvSpec(KindSpec):
     """An environment to build or reuse, defined by a list of packages or by a lock file."""
 
     manager: Literal["venv"] = "venv"
+    """The environment manager."""
     requirements: tuple[Annotated[str, AfterValidator(_validate_requirement)], ...] = Field(
         default=(), max_length=10_000
     )
+    """The packages to install, such as `numpy==2.1.3`."""
     lock: str | None = Field(default=None, max_length=MAX_FILES_BYTES)
     """The text of a lock file (requirements with hashes). It overrides `requirements`, and is never a template."""
     python: Annotated[str, AfterValidator(_validate_python_version)] | None = None
-    """The Python version, such as "3.11". None means the worker's own version."""
+    """The Python version in quotes, such as "3.11". The default is the worker's own version."""
 
     def to_payload(self) -> dict[str, Json]:
         # `manager` is always included, because it selects the builder.
@@ -278,7 +321,9 @@ class StageItemSpec(KindSpec):
     """
 
     source: str = Field(alias="from", min_length=1, max_length=8192)
+    """A URL, or a path in the run directory. A trailing `/` means a directory."""
     to: str = Field(min_length=1, max_length=8192)
+    """A path in the run directory, or a URL. A trailing `/` means a directory."""
     sha256: str | None = None
     """The expected checksum of an incoming file."""
 
@@ -334,7 +379,7 @@ def _validate_url(location: str, *, is_source: bool) -> None:
         writable = " or ".join(f"{known}:" for known, writes in STAGE_SCHEMES.items() if writes)
         raise ValueError(f"{scheme}: supports only downloads; upload with {writable}")
     host = location.removeprefix("file://").partition("/")[0] if location.startswith("file://") else ""
-    if host not in ("", "localhost") and "{{" not in host:
+    if host not in ("", "localhost") and TEMPLATE_OPEN not in host:
         raise ValueError(f"{location[:80]} refers to the host {host[:40]!r}; write file:{host[:40]}/… or file:/path")
 
 
@@ -378,10 +423,28 @@ def _expand_shell(value: Any) -> Any:
     return {name: field for name, field in value.items() if name != "shell"} | {"argv": build_script_command(script)}
 
 
-class HookSpec(KindSpec):
-    """An additional command of a job. It runs in the same directory and with the same environment variables."""
+def _require_one_command(schema: dict[str, Any]) -> None:
+    """Change the JSON Schema of a command so that it requires exactly one of the ways to write the command."""
+    _allow_templates(schema)
+    del schema["required"]
+    schema["oneOf"] = [
+        {"required": [name]} for name in ("argv", "shell", "application") if name in schema["properties"]
+    ]
+
+
+class CommandSpec(KindSpec):
+    """A command of a job. All commands of a job run in the same directory and with the same environment variables."""
+
+    model_config = ConfigDict(json_schema_extra=_require_one_command)
 
     argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
+    """The command and its arguments. They are not interpreted by a shell."""
+    shell: Annotated[None, ParsedAs(str)] = None
+    """A script, which is converted to the `argv` that runs it.
+
+    bash runs it with `-e` and `pipefail`, unless a first line such as `#!/bin/sh` chooses another shell. Templates are
+    not allowed, so pass values in `env`.
+    """
 
     @model_validator(mode="before")
     @classmethod
@@ -389,14 +452,14 @@ class HookSpec(KindSpec):
         return _expand_shell(value)
 
 
-class BeforeHookSpec(HookSpec):
+class BeforeHookSpec(CommandSpec):
     """A command that runs before the main command. If it fails, the main command does not run."""
 
     skip_exit: int | None = Field(default=None, ge=1, le=255, strict=True)
     """If the command exits with this code, the task succeeds and no further command runs."""
 
 
-class AfterHookSpec(HookSpec):
+class AfterHookSpec(CommandSpec):
     """A command that runs after the main command."""
 
     always: bool = Field(default=False, strict=True)
@@ -404,6 +467,7 @@ class AfterHookSpec(HookSpec):
     sets_result: bool = Field(default=False, strict=True)
     """Whether the command's exit code becomes the attempt's exit code, regardless of the main command's result."""
     timeout: PositiveDuration = timedelta(seconds=DEFAULT_AFTER_TIMEOUT_S)
+    """How long the command may run."""
 
 
 class CheckpointSpec(KindSpec):
@@ -414,6 +478,7 @@ class CheckpointSpec(KindSpec):
     stop_grace_period: PositiveDuration = timedelta(minutes=1)
     """How long the job may take to save its state after its timeout has expired."""
     every: PositiveDuration | None = None
+    """The interval at which the signal is also sent while the job runs."""
     exit: int | None = Field(default=None, ge=1, le=255, strict=True)
     """The exit code with which the job requests another attempt. It does not count as a failure."""
 
@@ -438,41 +503,45 @@ class SetupSpec(KindSpec):
     """The settings for the target's plug-in."""
 
 
-class JobSpec(KindSpec):
+class JobSpec(CommandSpec):
     """A command to run in the run directory.
 
-    `shell` is converted to the `argv` that runs the script. `files` are written to the run directory before the command
-    starts.
-
-    Two fields differ between a workflow file and a dispatch. In a workflow, `environment` is the name of an env task,
-    and in a dispatch it is that task's output. A workflow may name a `application` from the targets file instead of a
-    command, and the dispatch then has that application's `argv` and `setup`.
+    Some fields differ between a workflow file and a dispatch. In a workflow, `environment` is the name of an env task,
+    and in a dispatch it is that task's output. A workflow may name an `application` from the targets file instead of a
+    command. `argv` then holds the application's name until the run is planned, and the dispatch has the application's
+    `argv` and `setup`. Only a dispatch has `secrets`, `setup` and `code`.
     """
 
-    argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
-    """The command and its arguments. With `application`, it holds the application's name until the run is planned."""
     application: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
+    """An application from the targets file, instead of a command. See `warrener admin targets list`."""
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
     """The arguments for `application`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
-    """Plain environment variables. A worker never resolves them as secrets, whatever they look like."""
-    secrets: dict[EnvName, SecretReference] = Field(default_factory=dict)
-    """The variables that the worker fills from its secrets. A workflow declares them in `env`; see `secrets.py`."""
-    environment: BuiltEnvironment | None = None
+    """Environment variables. The worker fills a variable that the workflow sets to `secret://NAME` from its secrets."""
+    secrets: SkipJsonSchema[dict[EnvName, SecretReference]] = Field(default_factory=dict)
+    """The variables from `env` that refer to secrets. A worker resolves only these; see `secrets.py`."""
+    environment: Annotated[BuiltEnvironment | None, WithJsonSchema({"type": "string"})] = None
+    """The env task whose Python environment the job uses."""
     files: dict[RelativePath, str] = Field(default_factory=dict)
+    """Small text files that are written before the job starts. Templates in them are not rendered."""
     before: BeforeHookSpec | None = None
+    """A command that runs before the main command. If it fails, the main command does not run."""
     after: AfterHookSpec | None = None
+    """A command that runs after the main command. It receives `WARRENER_MAIN_STATE` and `WARRENER_MAIN_EXIT`."""
     checkpoint: CheckpointSpec | None = None
+    """How the job saves its state in `$WARRENER_CHECKPOINT`, so that its next attempt can resume."""
     resources: ResourcesSpec = ResourcesSpec()
+    """The resources that one attempt may use."""
     inputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
     """The files and directories in the run directory that the job needs. `*` matches any characters except `/`."""
     outputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
     """The files and directories that appear in the run directory when the job has succeeded."""
     target: Annotated[str, AfterValidator(_validate_target_name)] | None = None
-    """The target to run on. None means any job worker that does not serve a named target."""
+    """The target to run on, such as a cluster. The default is any job worker that does not serve a named target."""
     options: BatchOptions = Field(default={})
-    setup: SetupSpec | None = None
-    code: DigestText | None = None
+    """Options for the target's batch system. The targets file lists the allowed values."""
+    setup: SkipJsonSchema[SetupSpec | None] = None
+    code: SkipJsonSchema[DigestText | None] = None
     """The digest of the workflow's code package."""
 
     @model_validator(mode="before")
@@ -529,15 +598,17 @@ def _validate_function_name(value: str) -> str:
 
 
 class CallSpec(KindSpec):
-    """A call of `app.function` with keyword arguments, in a user's own worker.
-
-    With `once`, each attempt starts at most once, because the worker claims it first. A lost attempt is still followed
-    by another attempt, unless `on_lost` says otherwise.
-    """
+    """A call of a Python function in a user's own worker."""
 
     function: Annotated[str, AfterValidator(_validate_function_name)]
+    """The function as `app.function`. A worker of that app must register it."""
     args: dict[str, Json] = Field(default_factory=dict)
+    """The function's keyword arguments."""
     once: bool = Field(default=False, strict=True)
+    """Whether the worker claims each attempt first, so that no attempt starts twice.
+
+    A lost attempt is still followed by another attempt, unless `on_lost` says otherwise.
+    """
 
     @property
     def app(self) -> str:
@@ -545,16 +616,14 @@ class CallSpec(KindSpec):
 
 
 class SwitchSpec(KindSpec):
-    """A task that selects exactly one case and does no other work.
-
-    `on` is an expression whose value is converted to a string and looked up in `cases`. Without `on`, the keys of
-    `cases` are conditions, and the first true condition is selected. `default` is selected if no case matches. Without
-    a default, the switch then fails.
-    """
+    """A task that selects exactly one case and does no other work."""
 
     on: str | None = Field(default=None, min_length=1)
+    """An expression whose value is converted to a string and looked up in `cases`."""
     cases: dict[str, CaseName] = Field(min_length=1, max_length=1_000)
+    """Maps each value to a case name. Without `on`, the keys are conditions, and the first true one is selected."""
     default: CaseName | None = None
+    """The case to select if no other case matches. Without it, the switch then fails."""
 
 
 class SubWorkflowSpec(KindSpec):

@@ -144,7 +144,7 @@ def _validate_bound(value: Json) -> Json:
     return value
 
 
-NumericBound = Annotated[int | float, PlainValidator(_validate_bound)]
+NumericBound = Annotated[int | float, PlainValidator(_validate_bound, json_schema_input_type=float)]
 """A number that keeps its type, so that 3 is not shown as 3.0 in error messages."""
 
 
@@ -152,13 +152,25 @@ class ParamSpec(SpecModel):
     """A parameter declaration. The parameter is required unless it has a default or `required: false`."""
 
     type: ParamType | None = None
+    """The type. A `file` is a path on the workers, a `url` uses HTTP or HTTPS, and a `secret` is `secret://NAME`."""
     default: Json = None
+    """The default value."""
     required: bool = Field(default=False, strict=True)
+    """Whether a value must be given. Without a default, this is true unless it is set to false."""
     description: str = ""
+    """A description of the parameter."""
     choices: tuple[Json, ...] | None = Field(default=None, min_length=1, max_length=1_000)
+    """The allowed values."""
     min: NumericBound | None = None
+    """The minimum value."""
     max: NumericBound | None = None
+    """The maximum value."""
     pattern: str | None = Field(default=None, min_length=1, max_length=MAX_EXPANDED_PATTERN_LENGTH)
+    """A regular expression that the whole value must match, such as `[a-z]+`."""
+
+
+ParamDeclarations = dict[str, ParamSpec | str | float | bool | list[Json] | None]
+"""What `parse_params` accepts: for each parameter, either a declaration or just its default."""
 
 
 def parse_params(
@@ -225,7 +237,7 @@ def _parse_param(name: str, spec: Json, problems: list[Problem], base_path: Json
     if param is None:
         return ParamSpec()
     param = param.model_copy(update={"type": param.type or _infer_type_from_rules(param)})
-    if contradictions := list(_find_contradictions(param, path)):
+    if contradictions := _find_contradictions(param, path):
         problems.extend(contradictions)
         return param
     for n, choice in enumerate(param.choices or ()):

@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from typing import Annotated
 
-from pydantic import AfterValidator, BeforeValidator, Field, model_validator
+from pydantic import AfterValidator, Field
 
-from warrener.core.json_utils import Json
+from warrener.core.shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.core.validation import describe_value
 from warrener.scheduling.task_policy import Affinity, CorruptPolicy, Preference, Spread, TaskPolicy
 from warrener.workflow.templates.requirements import parse_requirement
@@ -25,10 +25,6 @@ def _validate_requirement(text: str) -> str:
     return text
 
 
-def _wrap_in_list(value: Json) -> Json:
-    return [value] if isinstance(value, (str, dict)) else value
-
-
 def _validate_attribute_name(name: str) -> str:
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.]{0,63}", name):
         raise ValueError(f"expected an attribute such as host, site or rack, got {describe_value(name)}")
@@ -38,25 +34,18 @@ def _validate_attribute_name(name: str) -> str:
 
 RequirementText = Annotated[str, AfterValidator(_validate_requirement)]
 AttributeName = Annotated[str, AfterValidator(_validate_attribute_name)]
-RequirementList = Annotated[
-    tuple[RequirementText, ...], Field(max_length=MAX_PLACEMENT_RULES), BeforeValidator(_wrap_in_list)
-]
+RequirementList = Annotated[tuple[RequirementText, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()]
 
 
-class PreferenceSpec(Preference):
-    """A placement preference. A worker that does not satisfy it is treated as `weight` seconds slower."""
+class PreferenceSpec(Preference, ShortFormModel):
+    """A placement preference."""
+
+    short_form = ShortForm("if", (str,), "a condition, or a mapping such as {if: ssd, weight: 30}")
 
     condition: RequirementText = Field(alias="if")
 
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_short_form(cls, value: Json) -> Json:
-        return {"if": value} if isinstance(value, str) else value
 
-
-PreferenceList = Annotated[
-    tuple[PreferenceSpec, ...], Field(max_length=MAX_PLACEMENT_RULES), BeforeValidator(_wrap_in_list)
-]
+PreferenceList = Annotated[tuple[PreferenceSpec, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()]
 
 
 class SpreadSpec(Spread):
@@ -68,9 +57,7 @@ class SpreadSpec(Spread):
 class AffinitySpec(Affinity):
     """Places a task where its upstream tasks, or the run's first task with this field, ran."""
 
-    tasks: Annotated[tuple[str, ...], Field(max_length=MAX_PLACEMENT_RULES), BeforeValidator(_wrap_in_list)] = Field(
-        (), alias="with"
-    )
+    tasks: Annotated[tuple[str, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()] = Field((), alias="with")
     by: AttributeName = "host"
 
 

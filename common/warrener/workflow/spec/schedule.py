@@ -24,6 +24,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.lru_cache import LruCache
+from warrener.core.shorthands import OneOrMany
 from warrener.core.timezones import DAY, SUPPORTED_YEARS, get_timezone, parse_datetime
 from warrener.core.validation import (
     JsonPath,
@@ -60,7 +61,7 @@ from warrener.scheduling.timetables.schedule import (
     Schedule,
     Timetable,
 )
-from warrener.workflow.spec.base import SpecModel, ensure_list, validate_model
+from warrener.workflow.spec.base import SpecModel, validate_model
 from warrener.workflow.spec.params import ParamSpec, validate_param_value
 from warrener.workflow.spec.secrets import validate_secret_params
 from warrener.workflow.spec.triggers import find_data_references
@@ -95,7 +96,9 @@ def _validate_overlap(value: object) -> object:
     )
 
 
-_StringList = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], BeforeValidator(ensure_list)]
+_ScheduleText = Annotated[str, Field(max_length=300)]
+Calendars = dict[str, Annotated[tuple[_ScheduleText, ...], OneOrMany()]]
+_DateList = Annotated[tuple[_ScheduleText, ...], Field(max_length=MAX_DATES), OneOrMany()]
 _WholeSeconds = Annotated[PositiveDuration, AfterValidator(_validate_whole_seconds)]
 
 
@@ -103,39 +106,61 @@ class DstSpec(SpecModel):
     """How to treat local times that a daylight saving time change skips or repeats."""
 
     missing: Literal["after", "skip"] = "after"
+    """Whether a skipped local time runs after the change, or not at all."""
     repeated: Literal["first", "both"] = "first"
+    """Whether a local time that occurs twice runs the first time, or both times."""
 
 
 class ScheduleSpec(SpecModel):
-    """The fields of `schedule`. Times remain strings here, because they are parsed in the schedule's time zone."""
+    """When a deployed workflow runs. Its times are interpreted in the schedule's time zone."""
 
-    cron: _StringList = Field(default=(), max_length=MAX_CRON_LINES)
+    cron: Annotated[tuple[_ScheduleText, ...], Field(max_length=MAX_CRON_LINES), OneOrMany()] = ()
+    """One or more cron expressions: minute, hour, day, month and weekday."""
     every: _WholeSeconds | None = None
+    """A fixed interval of elapsed time."""
     anchor: str | None = None
-    at: _StringList = Field(default=(), max_length=MAX_DATES)
+    """The time to which `every` is aligned. Defaults to `from`, or else to 1970-01-01 UTC."""
+    at: _DateList = ()
+    """One or more specific times."""
     zone: str = "UTC"
+    """An IANA time zone."""
     days: DayFields | None = None
+    """Whether a day must match either or both day fields of a cron expression."""
     dst: DstSpec = DstSpec()
-    excluded: _StringList = Field(default=(), alias="except", max_length=MAX_DATES)
+    """The rules for daylight saving time changes."""
+    excluded: _DateList = Field(default=(), alias="except")
+    """The days to exclude: calendar names, dates, date ranges or cron expressions."""
     shift: Literal["skip", "next", "previous"] = "skip"
+    """Whether occurrences on an excluded day are skipped or moved to another day."""
     start: str | None = Field(default=None, alias="from")
+    """The date or time at which the schedule starts."""
     until: str | None = None
+    """The last day of the schedule, or the time at which it ends."""
     misfire: MisfirePolicy = "latest"
+    """Which missed occurrences still run."""
     misfire_after: _WholeSeconds = timedelta(minutes=5)
+    """An occurrence that is later than this counts as missed."""
     catch_up: PositiveDuration | None = None
+    """Missed occurrences that are older than this never run."""
     overlap: Annotated[OverlapPolicy | int, BeforeValidator(_validate_overlap)] = "queue"
+    """What happens to an occurrence while an earlier run is active, or the maximum number of concurrent runs."""
     order: OccurrenceOrder = "oldest_first"
+    """Which waiting occurrence starts next."""
     max_waiting: int | None = Field(default=None, ge=1, le=MAX_WAITING_OCCURRENCES, strict=True)
+    """The maximum number of waiting occurrences. Further ones are created later."""
     label: NameText | None = None
+    """Schedules with the same label can be paused and resumed together."""
     jitter: Duration = timedelta()
+    """The maximum delay that is added to spread out start times."""
     params: dict[str, Any] = Field(default={})
+    """The parameters of the scheduled runs. Templates can use `logical`, `previous` and `next`."""
 
 
 class ScheduleWithCalendarsSpec(SpecModel):
     """The top-level workflow fields that define its schedule."""
 
     schedule: ScheduleSpec
-    calendars: dict[str, _StringList] = Field(default={}, max_length=100)
+    calendars: Calendars = Field(default={}, max_length=100)
 
 
 _MINUTES_PER_DAY = 24 * 60
@@ -363,14 +388,14 @@ class _ScheduleParser:
 
     def _parse_crons(self) -> Iterator[CronRecurrence]:
         fields = self._fields
-        clock = DstPolicy(twice=fields.dst.repeated == "both")
+        dst_policy = DstPolicy(twice=fields.dst.repeated == "both")
         if fields.dst.missing == "skip":
-            clock = clock._replace(max_gap=timedelta())
+            dst_policy = dst_policy._replace(max_gap=timedelta())
         for n, text in enumerate(fields.cron):
             with self._catch_errors("cron", *[n][: len(fields.cron) - 1]):
                 cron = parse_cron(text)
                 self._warnings += cron.warnings
-                yield CronRecurrence(cron, self._resolve_days(cron), self._zone, clock)
+                yield CronRecurrence(cron, self._resolve_days(cron), self._zone, dst_policy)
 
     def _resolve_days(self, cron: CronExpression) -> DaySet:
         if cron.is_ambiguous and self._fields.days is None:

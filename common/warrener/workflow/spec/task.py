@@ -11,29 +11,31 @@ the calling task sets itself (`limits` and `requires`) cannot be overridden, and
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
+from pydantic import AfterValidator, ConfigDict, Field, PlainValidator
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
+from warrener.core.shorthands import OneOrMany, ParsedAs, ShortForm, ShortFormModel, accept_boolean, ensure_list
 from warrener.core.validation import JsonPath, describe_value, format_name
+from warrener.messages.base import NameText
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.limits import (
-    KEEP_FOR_ATTEMPT,
     KEEP_FOR_TASK,
-    KEEP_SCOPES,
     LIMIT_FAMILY_PATTERN,
     LIMIT_NAME_PATTERN,
     MAX_LIMIT_VALUE,
     MAX_LIMITS_PER_TASK,
     QUOTA_PREFIX,
     LimitUse,
+    merge_limit_uses,
 )
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
@@ -47,52 +49,15 @@ from warrener.scheduling.task_policy import (
     TaskPolicy,
 )
 from warrener.scheduling.timetables.deadlines import validate_wall_time
-from warrener.workflow.spec.base import SpecModel, ensure_list
-from warrener.workflow.spec.control_flow import Dependency, ForEachSpec, MapChain, RepeatSpec
-from warrener.workflow.spec.external import EXTERNAL_FIELD, TOKEN_ARGUMENT
+from warrener.workflow.spec.base import SpecModel
+from warrener.workflow.spec.control_flow import Dependency, DependencySpec, ForEachSpec, MapChain, RepeatSpec
+from warrener.workflow.spec.data import TaskDataSpec
+from warrener.workflow.spec.external import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
+from warrener.workflow.spec.kinds import CallSpec, EnvSpec, JobSpec, StageItemSpec, SwitchSpec, TemplateText
+from warrener.workflow.spec.params import ParamDeclarations
 from warrener.workflow.spec.policy import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_template
-
-
-def _parse_limits(value: Json) -> tuple[LimitUse, ...]:
-    """Parse `limits`. Each entry is a name, or a mapping with `name`, `units` and `keep`."""
-    if isinstance(value, tuple):
-        return value
-    found: dict[str, LimitUse] = {}
-    for use in map(_parse_limit, value if isinstance(value, list) else [value]):
-        if found.setdefault(use.name, use) is not use:
-            raise ValueError(f"{format_name(use.name)} is listed twice")
-    if len(found) > MAX_LIMITS_PER_TASK:
-        raise ValueError(f"a task can have at most {MAX_LIMITS_PER_TASK} limits")
-    return tuple(found.values())
-
-
-def _parse_limit(raw: Json) -> LimitUse:
-    fields = raw if isinstance(raw, dict) else {"name": raw}
-    name, units, keep = fields.get("name"), fields.get("units", 1), fields.get("keep", KEEP_FOR_ATTEMPT)
-    if (
-        fields.keys() - {"name", "units", "keep"}
-        or not isinstance(name, str)
-        or not (LIMIT_NAME_PATTERN.fullmatch(name) or TEMPLATE_OPEN in name)
-    ):
-        raise ValueError(
-            f"expected names such as licence, or {{name: tape, units: 2, keep: task}}, got {describe_value(raw)}"
-        )
-    if TEMPLATE_OPEN in name:
-        validate_submit_time_template(name)
-        if not LIMIT_FAMILY_PATTERN.fullmatch(get_limit_family(name)):
-            raise ValueError("a templated limit name must begin with a fixed prefix, as in writer:{{ … }}")
-    if name.startswith(QUOTA_PREFIX):
-        raise ValueError(f"limits named {QUOTA_PREFIX}… are reserved for the quotas of owners")
-    if type(units) is not int or not 1 <= units <= MAX_LIMIT_VALUE:
-        raise ValueError(
-            f"the units of {format_name(name)} must be a whole number from 1 to {MAX_LIMIT_VALUE:,}, "
-            f"got {describe_value(units)}"
-        )
-    if keep not in KEEP_SCOPES:
-        raise ValueError(f"keep: expected attempt or task, got {describe_value(keep)}")
-    return LimitUse(name, units, keep)
 
 
 def get_limit_family(name: str) -> str:
@@ -108,7 +73,51 @@ def validate_submit_time_template(text: str) -> str:
     return text
 
 
-LimitList = Annotated[tuple[LimitUse, ...], PlainValidator(_parse_limits)]
+def format_invalid_limit_name(name: str) -> str:
+    """Return the error message for a name that a limit cannot have."""
+    return (
+        f"{describe_value(name)} is not a valid limit name; use up to 64 letters and digits, with . _ : - between them"
+    )
+
+
+def _validate_limit_name(name: str) -> str:
+    if TEMPLATE_OPEN in name:
+        validate_submit_time_template(name)
+        if not LIMIT_FAMILY_PATTERN.fullmatch(get_limit_family(name)):
+            raise ValueError("a templated limit name must begin with a fixed prefix, as in writer:{{ … }}")
+    elif not LIMIT_NAME_PATTERN.fullmatch(name):
+        raise ValueError(format_invalid_limit_name(name))
+    if name.startswith(QUOTA_PREFIX):
+        raise ValueError(f"limits named {QUOTA_PREFIX}… are reserved for the quotas of owners")
+    return name
+
+
+class LimitSpec(ShortFormModel):
+    """A task's use of a named limit."""
+
+    short_form = ShortForm("name", (str,), "names such as licence, or {name: tape, units: 2, keep: task}")
+
+    name: Annotated[str, AfterValidator(_validate_limit_name)]
+    """The name of the limit. After a fixed prefix, it can contain templates that use `params` and `run`."""
+    units: int = Field(default=1, ge=1, le=MAX_LIMIT_VALUE, strict=True)
+    """How many units of the limit the task uses."""
+    keep: Literal["attempt", "task"] = "attempt"
+    """Whether the limit is held until the attempt or the whole task ends."""
+
+    def to_use(self) -> LimitUse:
+        return LimitUse(self.name, self.units, self.keep)
+
+
+def _reject_duplicate_limits(limits: tuple[LimitSpec, ...]) -> tuple[LimitSpec, ...]:
+    for name, count in Counter(limit.name for limit in limits).items():
+        if count > 1:
+            raise ValueError(f"{format_name(name)} is listed twice")
+    return limits
+
+
+LimitList = Annotated[
+    tuple[LimitSpec, ...], Field(max_length=MAX_LIMITS_PER_TASK), OneOrMany(), AfterValidator(_reject_duplicate_limits)
+]
 
 
 def _validate_name(label: str, value: Json) -> str:
@@ -117,31 +126,50 @@ def _validate_name(label: str, value: Json) -> str:
     return value
 
 
-SiteName = Annotated[str, PlainValidator(partial(_validate_name, "a site"))]
-ClassName = Annotated[str, PlainValidator(partial(_validate_name, "a class"))]
+SiteName = Annotated[str, PlainValidator(partial(_validate_name, "a site"), json_schema_input_type=NameText)]
+ClassName = Annotated[str, PlainValidator(partial(_validate_name, "a class"), json_schema_input_type=NameText)]
+Priority = Annotated[int, Field(ge=0, le=9, strict=True)]
 
 
 class TaskDefaultsSpec(SpecModel):
     """The task fields that can also be set in the workflow's `defaults`."""
 
-    priority: int = Field(default=DEFAULT_PRIORITY, ge=0, le=9, strict=True)
+    priority: Priority = DEFAULT_PRIORITY
+    """Tasks with a higher priority start first."""
     slots: int = Field(default=1, ge=1, le=10_000, strict=True)
+    """How many worker slots the task uses."""
     timeout: PositiveDuration | None = None
+    """How long one attempt may run."""
     lease: LeaseDuration | None = None
+    """How long an attempt may go without a heartbeat. Use several minutes for work that should survive outages."""
     start_timeout: Duration | None = None
+    """How long the task may wait to start. It expires if it has not started by then."""
     start_timeout_from: StartTimeoutBase = "ready"
+    """The time from which `start_timeout` is counted."""
     deadline: Duration | None = None
+    """When the result is due, counted from the start of the run."""
     deadline_at: Annotated[str, AfterValidator(validate_wall_time)] | None = None
+    """The time of day at which the result is due: `06:00`, or `06:00 Europe/Berlin`."""
     expected_duration: Duration | None = None
+    """The expected run time. By default, it is estimated from earlier runs."""
     retry: RetryPolicy = RetryPolicy()
+    """How often, when and for which causes a failed task is retried."""
     on_lost: OnLost = "retry"
+    """What happens if the task's worker is lost: the task is requeued, held for an operator, or failed."""
     on_site_lost: OnSiteLost = "wait"
+    """Whether the task waits or fails if its run's site becomes unavailable."""
     limits: LimitList = ()
+    """Named concurrency limits that all runs share. Set their values with `warrener admin limits set`."""
     task_class: ClassName = Field(default="", alias="class")
+    """The task class, such as `urgent` or `batch`. It provides defaults for fields that are not set."""
     requires: RequirementList = ()
+    """Conditions that the worker must meet, such as `memory >= 64GiB`."""
     prefer: PreferenceList = ()
+    """Conditions that the worker should preferably meet."""
     spread: SpreadSpec | None = None
+    """Anti-affinity: spreads the tasks of a run that have this field across locations."""
     together: AffinitySpec | None = None
+    """Affinity: runs the task where other tasks of its run ran."""
 
 
 def _validate_condition(value: Json) -> str | bool:
@@ -150,64 +178,100 @@ def _validate_condition(value: Json) -> str | bool:
     return value
 
 
-def _parse_approval(value: Json) -> Json:
-    """Expand the boolean short form of `approve`."""
-    if isinstance(value, bool):
-        return ApprovalPolicy() if value else None
-    if not isinstance(value, (dict, ApprovalPolicy)):
-        raise ValueError(f"expected true, or a mapping such as {{timeout: 2h}}, got {describe_value(value)}")  # noqa: TRY004
-    return value
-
-
-WhenCondition = Annotated[str | bool, PlainValidator(_validate_condition)]
-ApprovalField = Annotated[ApprovalPolicy | None, BeforeValidator(_parse_approval)]
+WhenCondition = Annotated[str | bool, PlainValidator(_validate_condition, json_schema_input_type=str | bool)]
 
 
 class CleanupSpec(SpecModel):
-    """The `cleanup` field. `of` is the name of the task to clean up after."""
+    """The `cleanup` field of a task."""
 
     of: str = Field(min_length=1, max_length=128)
+    """The name of the task to clean up after."""
 
 
-class TaskFieldsSpec(TaskDefaultsSpec):
-    """All fields of a task. The kind-specific sections are validated separately."""
+class ApproveSpec(ApprovalPolicy):
+    """The `approve` field of a task."""
 
-    needs: Any = ()
+    fields: Annotated[Any, ParsedAs(ParamDeclarations)] = None
+    """The values to request, declared like parameters. The response becomes the task's output."""
+
+    def to_policy(self) -> ApprovalPolicy:
+        return ApprovalPolicy(timeout=self.timeout, default=self.default)
+
+
+KIND_FIELDS = (*(kind.value for kind in TaskKind if kind is not TaskKind.APPROVE), EXTERNAL_FIELD)
+"""The fields that say what a task does. A task has exactly one of them, unless it has `approve.fields`."""
+
+
+def _require_one_kind(schema: dict[str, Any]) -> None:
+    requests_values = {"required": ["approve"], "properties": {"approve": {"type": "object", "required": ["fields"]}}}
+    schema["oneOf"] = [*({"required": [name]} for name in KIND_FIELDS), requests_values]
+
+
+class TaskFieldsSpec(TaskDataSpec, TaskDefaultsSpec):
+    """A task.
+
+    `needs` and the `KIND_FIELDS` are validated separately, so that tasks that differ only in those share one instance.
+    """
+
+    model_config = ConfigDict(json_schema_extra=_require_one_kind)
+
+    needs: Annotated[Any, ParsedAs(list[DependencySpec])] = ()
+    """The tasks that must succeed first. Tasks that templates or `environment` refer to are added automatically."""
     site: SiteName = ""
+    """The site where the task runs, if it differs from the run's site."""
     join: JoinMode = JoinMode.ALL_SUCCEEDED
+    """Which dependencies must be met: all, at least one with none failed, any one, or all with any outcome."""
     when: WhenCondition = True
+    """An expression such as `params.year > 2000`. If it is false, the task is skipped."""
     handles_failure: bool = Field(default=False, strict=True)
+    """Whether the task handles the upstream failures that it follows, so that the run can still succeed."""
     allow_failure: bool = Field(default=False, strict=True)
-    for_each: Any = None
-    awaits: Any = None
-    produces: Any = None
-    cache: Any = None
-    defer: Any = None
+    """Whether the run can succeed even if this task fails."""
+    for_each: ForEachSpec | None = None
+    """Runs the task once for each item of a list, or of an expression that evaluates to a list."""
     delay: Duration | None = None
-    approve: ApprovalField = None
+    """How long the task waits after it could otherwise start."""
+    approve: Annotated[ApproveSpec | None, accept_boolean(ApproveSpec, "{timeout: 2h}")] = None
+    """Requires manual approval before the task starts. With `fields`, the task only collects the response."""
     abort_on: AbortOnSpec | None = None
+    """An exit code that immediately ends the whole run."""
     sets_result: bool = Field(default=False, strict=True)
+    """Whether the task's outcome becomes the run's outcome. Allowed only for `finally` tasks."""
     generates_tasks: bool = Field(default=False, strict=True)
+    """Whether the task's output contains tasks to add to the run, as `{tasks: {…}}`."""
     generated_by: str | None = None
+    """The name of the task that added this one. Warrener sets this field."""
     repeat: RepeatSpec | None = None
+    """Runs the task in a loop. Templates can use `iteration` and `previous_output`."""
     cleanup: CleanupSpec | None = None
+    """Makes this a cleanup task, which runs after the named task and all its direct dependents have finished."""
     group: str | None = Field(default=None, min_length=1, max_length=128)
+    """The task's group. The top-level `groups` limits how many of its tasks run concurrently."""
     description: str = ""
-    env: Any = None
-    stage: Any = None
-    job: Any = None
-    call: Any = None
-    external: Any = None
-    switch: Any = None
-    workflow: Any = None
+    """A description of the task."""
+    env: Annotated[Any, ParsedAs(EnvSpec)] = None
+    """An environment to build, or to reuse if it already exists."""
+    stage: Annotated[Any, ParsedAs(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
+    """The files to stage in or out, in order."""
+    job: Annotated[Any, ParsedAs(JobSpec)] = None
+    """A command to run in the run directory."""
+    call: Annotated[Any, ParsedAs(CallSpec)] = None
+    """A call of a Python function in your own worker."""
+    external: Annotated[Any, ParsedAs(ExternalJobSpec)] = None
+    """A job that an external system runs."""
+    switch: Annotated[Any, ParsedAs(SwitchSpec)] = None
+    """Selects one case and does no other work. Tasks depend on a case with `needs: [{task: …, case: …}]`."""
+    workflow: Annotated[Any, ParsedAs(str)] = None
+    """The sub-workflow to run, from the top-level `workflows`."""
     params: dict[str, Any] | None = None
+    """The parameters for the sub-workflow."""
 
 
 @dataclass(frozen=True, slots=True)
 class TaskSpec:
-    """A parsed task with the defaults applied. `section` is its kind-specific spec, with templates unrendered.
+    """A parsed task with the defaults applied. `spec` is its kind-specific spec, with templates unrendered.
 
-    Tasks that share the same `section` object differ only in their names and dependencies.
+    Tasks that share the same `spec` object differ only in their names and dependencies.
     """
 
     name: str
@@ -278,13 +342,6 @@ class InheritedSpec(SpecModel):
     zone: str | None = Field(default=None, max_length=100)
     """The time zone of the outermost workflow's schedule."""
 
-    def apply_to(self, task: TaskFieldsSpec) -> TaskFieldsSpec:
-        """Return the fields of a task with the inherited constraints added."""
-        if not (self.limits or self.requires):
-            return task
-        requires = tuple(dict.fromkeys((*self.requires, *task.requires)))
-        return task.model_copy(update={"limits": _merge_limits(*self.limits, *task.limits), "requires": requires})
-
 
 def apply_inheritance(
     outer: Mapping[str, Any], task: Mapping[str, Any], inner: Mapping[str, Any], resolve: Callable[[LimitUse], LimitUse]
@@ -299,15 +356,17 @@ def apply_inheritance(
     """
     outer_defaults, outer_inherited = outer.get("defaults", {}), outer.get(INHERITED_FIELD, {})
 
-    def resolve_limits(fields: Mapping[str, Any]) -> list[LimitUse]:
-        return [*map(resolve, TaskDefaultsSpec.model_validate({"limits": fields.get("limits", [])}).limits)]
+    def resolve_limits(*sources: Mapping[str, Any]) -> list[dict[str, Json]]:
+        specs = (TaskDefaultsSpec.model_validate({"limits": fields.get("limits", [])}) for fields in sources)
+        uses = merge_limit_uses(resolve(limit.to_use()) for spec in specs for limit in spec.limits)
+        return [use._asdict() for use in uses]
 
     defaults = {
         name: outer_defaults[name] for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS) if name in outer_defaults
     }
     defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}
     if "limits" in outer_defaults and "limits" not in task:
-        defaults["limits"] = [use._asdict() for use in _merge_limits(*resolve_limits(outer_defaults))]
+        defaults["limits"] = resolve_limits(outer_defaults)
     if "requires" in outer_defaults and "requires" not in task:
         defaults["requires"] = outer_defaults["requires"]
     if should_retry_whole_run(outer_defaults, task):
@@ -318,7 +377,7 @@ def apply_inheritance(
     schedule = outer.get("schedule")
     inherited = {
         "workflows": [*outer_inherited.get("workflows", ()), outer["workflow"]],
-        "limits": [use._asdict() for use in _merge_limits(*resolve_limits(outer_inherited), *resolve_limits(task))],
+        "limits": resolve_limits(outer_inherited, task),
         "requires": [
             *dict.fromkeys((*ensure_list(outer_inherited.get("requires", [])), *ensure_list(task.get("requires", []))))
         ],
@@ -358,9 +417,9 @@ def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]
             f"{message}; remove keep, or limit the number of child runs with a group or for_each.max_parallel",
         )
     if task.generates_tasks:
-        yield "generates_tasks", f"the output of a sub-workflow cannot add tasks; {advice}"
+        yield "generates_tasks", f"the output of a sub-workflow cannot add tasks; {advice}, or use a downstream task"
     if task.abort_on is not None:
-        yield "abort_on", f"a sub-workflow has no exit code; {advice}"
+        yield "abort_on", f"a sub-workflow has no exit code; {advice}, or abort from a downstream task with on: failed"
     if task.together is not None and task.together.tasks:
         yield "together", "the tasks of a sub-workflow cannot be placed with tasks outside it; remove `with`"
     retry = raw_fields.get("retry")
@@ -385,14 +444,3 @@ def _normalize_retry(retry: Json) -> dict[str, Json] | None:
     if isinstance(retry, int) and not isinstance(retry, bool):
         return {"count": retry}
     return retry if isinstance(retry, dict) else None
-
-
-def _merge_limits(*uses: LimitUse) -> tuple[LimitUse, ...]:
-    """Return each limit once, with its largest `units` and its longest `keep`."""
-    found: dict[str, LimitUse] = {}
-    for use in uses:
-        other = found.get(use.name, use)
-        found[use.name] = LimitUse(
-            use.name, max(use.units, other.units), use.keep if other.keep == KEEP_FOR_ATTEMPT else other.keep
-        )
-    return tuple(found.values())

@@ -29,7 +29,7 @@ from warrener.core.validation import (
     suggest_name,
 )
 from warrener.scheduling.joins import ON_EACH, JoinMode
-from warrener.scheduling.limits import format_limit_uses
+from warrener.scheduling.limits import format_limit_uses, merge_limit_uses
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
@@ -40,13 +40,14 @@ from warrener.workflow.spec.control_flow import (
     ForEachSpec,
     find_map_chain,
     parse_dependencies,
-    parse_for_each,
+    validate_item_source,
 )
-from warrener.workflow.spec.data import apply_data_settings, parse_task_data
+from warrener.workflow.spec.data import DeferSpec, apply_data_settings, parse_task_data
 from warrener.workflow.spec.external import EXTERNAL_FIELD, convert_to_call
-from warrener.workflow.spec.kinds import KIND_SPECS, UNRENDERED_CONTEXT, ResourcesSpec
+from warrener.workflow.spec.kinds import KIND_SPECS, NON_TEMPLATE_FIELDS, UNRENDERED_CONTEXT, ResourcesSpec
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.task import (
+    KIND_FIELDS,
     InheritedSpec,
     TaskDefaultsSpec,
     TaskFieldsSpec,
@@ -57,8 +58,6 @@ from warrener.workflow.spec.task import (
 )
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import check_cpu_limit
-
-_NON_TEMPLATE_FIELDS = {"function", "once", "manager", "lock", "time", "application", "target", "options"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,19 +78,6 @@ class KindSpecParser:
             expected = "a list of {from: …, to: …}" if kind is TaskKind.STAGE else "a mapping"
             self.problems.append(
                 Problem(path, f"expected {expected}, got {describe_value(raw)}{_suggest_long_form(kind, raw)}")
-            )
-            return None
-        if kind is TaskKind.JOB and "setup" in spec:
-            self.problems.append(
-                Problem((*path, "setup"), "can be set only in the targets file; see `warrener admin targets`")
-            )
-            return None
-        if kind is TaskKind.JOB and "secrets" in spec:
-            self.problems.append(Problem((*path, "secrets"), "declare secrets in env, as in env: {KEY: secret://NAME}"))
-            return None
-        if kind is TaskKind.JOB and "code" in spec:
-            self.problems.append(
-                Problem((*path, "code"), "cannot be set per job; submit the code for all jobs with --dir")
             )
             return None
         if kind is TaskKind.JOB and "environment" in spec:
@@ -170,7 +156,7 @@ class KindSpecParser:
                 problem
                 for problem, value in convert_validation_error(error, KIND_SPECS[kind], path)
                 if not (
-                    isinstance(value, str) and TEMPLATE_OPEN in value and problem.path[-1] not in _NON_TEMPLATE_FIELDS
+                    isinstance(value, str) and TEMPLATE_OPEN in value and problem.path[-1] not in NON_TEMPLATE_FIELDS
                 )
             ]
             self.problems.extend(found)
@@ -191,11 +177,10 @@ def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
     return ""
 
 
-_TASK_NAME_RULE = NameRule(
+TASK_NAME_RULE = NameRule(
     re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,126}[A-Za-z0-9])?"),
     "a task name must have 1 to 128 letters, digits, dots, - and _, and begin and end with a letter or digit",
 )
-_KIND_FIELDS = (*(kind.value for kind in TaskKind if kind is not TaskKind.APPROVE), EXTERNAL_FIELD)
 _SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approval task"}
 _FAILURE_CONDITIONS = ("failed", "done")
 _MAX_GROUP_COMPARISONS = 10
@@ -237,7 +222,7 @@ class TaskParser:
         """Parse a task. An invalid task becomes a placeholder, so that dependencies can still be checked."""
         check_cpu_limit()
         path: JsonPath = ("tasks", name)
-        validate_name(name, _TASK_NAME_RULE, path, self.problems)
+        validate_name(name, TASK_NAME_RULE, path, self.problems)
         raw = self.raw_tasks[name]
         if len(self.problems) > MAX_PROBLEMS:
             return TaskSpec(name, TaskKind.CALL, SchedulingKey(task_queues.TaskQueue("")), {})
@@ -301,10 +286,11 @@ class TaskParser:
     def _parse_task(self, name: str, raw: Json, path: JsonPath) -> TaskSpec | None:
         if not isinstance(raw, dict):
             hint = "; write {job: {shell: …}} for a command" if isinstance(raw, str) else ""
-            message = f"expected a mapping with one of {', '.join(_KIND_FIELDS)}, got {describe_value(raw)}{hint}"
+            message = f"expected a mapping with one of {', '.join(KIND_FIELDS)}, got {describe_value(raw)}{hint}"
             self.problems.append(Problem(path, message))
             return None
-        fields, input_fields = _split_approval_fields(reject_unsupported_fields(raw, "task", path, self.problems))
+        fields = reject_unsupported_fields(raw, "task", path, self.problems)
+        input_fields = approve.get("fields") if isinstance(approve := fields.get("approve"), dict) else None
         task = self._validate_fields(fields, path)
         kind = (
             self._get_kind(fields, path)
@@ -318,11 +304,12 @@ class TaskParser:
         elif "params" in fields:
             self.problems.append(Problem((*path, "params"), "only a task with workflow: can have params"))
         if kind is TaskKind.CALL and EXTERNAL_FIELD in fields:
-            call = convert_to_call(fields, None if task is None else _to_seconds(task.timeout), path, self.problems)
+            call = convert_to_call(fields, path, self.problems)
             if call is None or task is None:
                 return None
             # The timeout applies to the external job, not to the call that launches it.
-            fields, task = call, task.model_copy(update={"timeout": None})
+            defer = (task.defer or DeferSpec()).model_copy(update={"timeout": task.timeout})
+            fields, task = {**fields, "call": call}, task.model_copy(update={"timeout": None, "defer": defer})
         return self._build_task(name, task, kind, fields)
 
     def _build_task(
@@ -333,17 +320,17 @@ class TaskParser:
         spec = spec_parser.parse(kind, fields[kind], (*path, kind.value)) if kind else None
         if task is None or kind is None or spec is None:
             return None
-        data = parse_task_data(fields, kind, path, self.problems)
+        data = parse_task_data(task, fields, kind, path, self.problems)
         spec = apply_data_settings(spec, kind, data)
         spec_parser.validate_retry_growth(task, spec, fields.get("retry"), path)
         if kind is TaskKind.JOB and "resources" in spec:
             spec, task = spec_parser.apply_time_resource(spec, task, path, has_explicit_timeout="timeout" in fields)
         if kind is TaskKind.WORKFLOW:
             task = self._adapt_for_sub_workflow(task, fields, path)
-        task = self.inherited.apply_to(task)
+        limits = merge_limit_uses(limit.to_use() for limit in (*self.inherited.limits, *task.limits))
         scheduling_key = SchedulingKey(
             _get_task_queue(kind, spec),
-            format_limit_uses(use for use in task.limits if TEMPLATE_OPEN not in use.name),
+            format_limit_uses(use for use in limits if TEMPLATE_OPEN not in use.name),
             task.site,
         )
         is_finally = name in self.finally_tasks
@@ -351,14 +338,19 @@ class TaskParser:
             message = f"there is no group '{task.group[:80]}' in groups:"
             self.problems.append(Problem((*path, "group"), message, task.group, self.groups))
         groups = tuple(group for group in ("", task.group) if group in self.groups)
-        for_each = None if task.for_each is None else parse_for_each(task.for_each, (*path, "for_each"), self.problems)
-        if for_each is not None and for_each.max_parallel is not None:
-            self.map_groups[name + MAP_GROUP_SUFFIX] = for_each.max_parallel
-            groups += (name + MAP_GROUP_SUFFIX,)
-        updates = {"groups": groups, "group": None if task.group in groups else task.group, "uses_events": bool(data)}
-        policy = _build_policy(task, spec, is_finally=is_finally).model_copy(
-            update=updates | {"outer_workflows": self.inherited.workflows}
-        )
+        if (for_each := task.for_each) is not None:
+            self.problems.extend(validate_item_source(for_each, (*path, "for_each")))
+            if for_each.max_parallel is not None:
+                self.map_groups[name + MAP_GROUP_SUFFIX] = for_each.max_parallel
+                groups += (name + MAP_GROUP_SUFFIX,)
+        updates = {
+            "groups": groups,
+            "group": None if task.group in groups else task.group,
+            "uses_events": bool(data),
+            "outer_workflows": self.inherited.workflows,
+            "requires": tuple(dict.fromkeys((*self.inherited.requires, *task.requires))),
+        }
+        policy = _build_policy(task, spec, is_finally=is_finally).model_copy(update=updates)
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         self.problems.extend(
             Problem((*path, field), message) for field, message in _find_conflicts(task, kind, is_finally=is_finally)
@@ -380,7 +372,7 @@ class TaskParser:
             explicit_fields=frozenset(task.model_fields_set & {"priority", "retry"}),
             data=data,
             generated_by=task.generated_by,
-            templated_limits=tuple(use for use in task.limits if TEMPLATE_OPEN in use.name),
+            templated_limits=tuple(use for use in limits if TEMPLATE_OPEN in use.name),
         )
 
     def _adapt_for_sub_workflow(
@@ -407,7 +399,7 @@ class TaskParser:
 
     def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:
         """Validate a task's fields except its section. The result is cached for tasks with identical text."""
-        common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in _KIND_FIELDS}
+        common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in KIND_FIELDS}
         text = repr(common_fields)
         validated = self._fields_cache.get(text) or validate_model(
             TaskFieldsSpec, merge_defaults(self.defaults, common_fields), path, self.problems
@@ -417,7 +409,7 @@ class TaskParser:
         return validated
 
     def _get_kind(self, fields: Mapping[str, Json], path: JsonPath) -> TaskKind | None:
-        found = [name for name in _KIND_FIELDS if name in fields]
+        found = [name for name in KIND_FIELDS if name in fields]
         if len(found) == 1:
             return TaskKind.CALL if found[0] == EXTERNAL_FIELD else TaskKind(found[0])
         detail = f"has {' and '.join(found)}" if found else "has none"
@@ -426,14 +418,14 @@ class TaskParser:
         elif not found and "awaits" in fields:
             detail += "; put awaits on the task that has to wait"
         self.problems.append(
-            Problem(path, f"a task must have exactly one of {', '.join(_KIND_FIELDS)}; this one {detail}")
+            Problem(path, f"a task must have exactly one of {', '.join(KIND_FIELDS)}; this one {detail}")
         )
         return None
 
     def _validate_approval_fields(self, fields: Mapping[str, Json], input_fields: Json, path: JsonPath) -> TaskKind:
         """Validate the input fields of an approval. The response is the task's output, so it can do no other work."""
         fields_path = (*path, TaskKind.APPROVE.value, "fields")
-        if found := [name for name in _KIND_FIELDS if name in fields]:
+        if found := [name for name in KIND_FIELDS if name in fields]:
             message = (
                 f"the response is the task's output, so the task cannot also have {found[0]}; move that to another task"
             )
@@ -453,15 +445,6 @@ class TaskParser:
         return TaskKind.APPROVE
 
 
-def _split_approval_fields(fields: dict[str, Json]) -> tuple[dict[str, Json], Json]:
-    """Return the task's fields without `approve.fields`, and `approve.fields` itself (None if it is absent)."""
-    approve = fields.get(TaskKind.APPROVE)
-    if not isinstance(approve, dict) or "fields" not in approve:
-        return fields, None
-    rest = {name: value for name, value in approve.items() if name != "fields"}
-    return {**fields, TaskKind.APPROVE.value: rest}, approve["fields"]
-
-
 def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -> Iterator[tuple[str, str]]:
     """Yield each field that conflicts with another field of the task, with an error message."""
     if task.site and kind not in SITE_BOUND_KINDS:
@@ -474,10 +457,6 @@ def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -
         yield "repeat", "allowed only for env, stage, job, call and workflow tasks, and not together with for_each"
     if task.generates_tasks and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
         yield "generates_tasks", "cannot be combined with for_each, repeat, a switch or an approval task"
-    if task.generates_tasks and kind is TaskKind.WORKFLOW:
-        yield "generates_tasks", "a sub-workflow task cannot add tasks; use a downstream task"
-    if task.abort_on is not None and kind is TaskKind.WORKFLOW:
-        yield "abort_on", "a sub-workflow task has no exit code; abort from a downstream task with on: failed"
     if task.cleanup and is_finally:
         yield "cleanup", "a task cannot be both a cleanup task and a finally task"
 
@@ -519,9 +498,8 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         sets_result=task.sets_result,
         delay_s=_to_seconds(task.delay),
         abort_on=task.abort_on,
-        approve=task.approve,
+        approve=None if task.approve is None else task.approve.to_policy(),
         task_class=task.task_class,
-        requires=task.requires,
         prefer=task.prefer,
         spread=task.spread,
         together=task.together,

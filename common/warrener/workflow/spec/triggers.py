@@ -11,18 +11,23 @@ from datetime import timedelta
 from functools import partial
 from typing import Annotated, Any, Literal, NamedTuple, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
+from pydantic import (
+    AfterValidator,
+    Field,
+    model_validator,
+)
 
 from warrener.core.credentials import SecretReference
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.shorthands import OneOrMany, ensure_list
 from warrener.core.validation import JsonPath, Problem, describe_value, find_non_json, format_location, format_problems
 from warrener.messages.base import NameText, ProjectText
 from warrener.scheduling.partitions import RequiredQuality, validate_partition_path
 from warrener.scheduling.retries import PositiveDuration
 from warrener.scheduling.timetables.windows import parse_window
-from warrener.workflow.spec.base import SpecModel, ensure_list
+from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.spec.data import (
     SELF_WORKFLOW,
     ProducedDatasetSpec,
@@ -50,35 +55,49 @@ _DatasetPattern = Annotated[str, AfterValidator(partial(validate_partition_path,
 
 
 class RateLimitSpec(SpecModel):
-    """A rate limit of `max` within any period of length `per`."""
+    """A rate limit."""
 
     max: int = Field(ge=1, le=10_000, strict=True)
+    """The maximum number within any period."""
     per: PositiveDuration
+    """The length of the period."""
 
 
 class BatchSpec(SpecModel):
-    """Groups up to `max` events into one batch. A smaller batch is released when its first event has waited `wait`."""
+    """Groups events into batches."""
 
     max: int = Field(default=100, ge=1, le=1_000, strict=True)
+    """The maximum number of events in a batch."""
     wait: PositiveDuration = timedelta(minutes=1)
+    """A smaller batch is released when its first event has waited this long."""
     key: ShortText | None = None
+    """An expression. Events with different values go into different batches."""
 
 
 class DebounceSpec(SpecModel):
-    """Passes on only the last event, after `wait` without new events or at most `max_wait` after the first event."""
+    """Passes on only the last of a series of events."""
 
     wait: PositiveDuration
+    """How long no new event must have arrived."""
     max_wait: PositiveDuration
+    """The maximum delay after the first event."""
     key: ShortText | None = None
+    """An expression. Events with different values are debounced separately."""
 
 
 class _ConsumerSpec(SpecModel):
     filter: ShortText | None = None
+    """An expression. Events for which it is false are ignored."""
     key: ShortText | None = None
+    """An expression that identifies an event, so that duplicates are ignored."""
     batch: BatchSpec | None = None
+    """Groups events into batches."""
     debounce: DebounceSpec | None = None
+    """Passes on only the last of a series of events."""
     throttle: RateLimitSpec | None = None
+    """A rate above which events are delayed."""
     drop_above: RateLimitSpec | None = None
+    """A rate above which events are dropped."""
 
     @model_validator(mode="after")
     def _reject_batch_with_debounce(self) -> Self:
@@ -90,13 +109,22 @@ class _ConsumerSpec(SpecModel):
 class TriggerSpec(_ConsumerSpec):
     """The data set announcements that start a deployed workflow."""
 
-    datasets: Annotated[tuple[_DatasetPattern, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
+    datasets: Annotated[tuple[_DatasetPattern, ...], Field(min_length=1, max_length=20), OneOrMany()]
+    """The data sets, or patterns of their partitions."""
+    key: ShortText | None = None
+    """An expression that groups the announcements for one run. The default is the partition."""
     when: str = "all"
+    """How many of the data sets must have been announced: `all`, `any`, or for example `2 of 3`."""
     wait: PositiveDuration | None = None
+    """How long to wait for all of the data sets after the first announcement for a key."""
     quality: RequiredQuality = "announced"
+    """Whether any announced version counts, or only one that has passed its checks."""
     consume: Literal["each", "batch", "latest"] = "each"
+    """Whether a run starts for each announcement, for a batch of them, or only for the latest."""
     params: dict[str, Any] = Field(default={})
+    """The parameters of the runs. Templates can use `announcement` and `partition`."""
     logical_time: ShortText | None = None
+    """A template for the logical time of the runs."""
 
     @model_validator(mode="before")
     @classmethod
@@ -126,11 +154,6 @@ class EventActionSpec(SpecModel):
     key: ShortText | None = None
     external: NameText | None = None
 
-    @field_validator("announce", mode="before")
-    @classmethod
-    def _accept_path(cls, value: Any) -> Any:
-        return {"dataset": value} if isinstance(value, str) else value
-
     @model_validator(mode="after")
     def _validate_single_action(self) -> Self:
         if sum(getattr(self, name) is not None for name in _ACTIONS) != 1:
@@ -153,9 +176,10 @@ class EventSourceSpec(_ConsumerSpec):
 
 
 class DatasetSpec(SpecModel):
-    """Alerts administrators if the data set has had no usable version for longer than `max_age`."""
+    """The freshness requirement of a data set."""
 
     max_age: PositiveDuration
+    """Administrators are alerted if the data set has had no usable version for longer than this."""
 
 
 class _SourcesFileSpec(SpecModel):

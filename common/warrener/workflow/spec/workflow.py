@@ -14,21 +14,25 @@ from pydantic import AfterValidator, Field
 
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
+from warrener.core.shorthands import ParsedAs
 from warrener.core.validation import Problem, format_name
-from warrener.messages.base import DigestText
+from warrener.messages.base import DigestText, NameText
 from warrener.workflow.spec.base import NameRule, SpecModel, reject_unsupported_fields, validate_model, validate_name
-from warrener.workflow.spec.data import TopicName, parse_awaits
-from warrener.workflow.spec.params import ParamSpec, apply_env_values, parse_params
+from warrener.workflow.spec.data import AwaitsField, TopicName, parse_awaits
+from warrener.workflow.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
+from warrener.workflow.spec.schedule import Calendars, ScheduleSpec
 from warrener.workflow.spec.task import (
     INHERITED_FIELD,
     ClassName,
     InheritedSpec,
     SiteName,
+    TaskDefaultsSpec,
+    TaskFieldsSpec,
     TaskSpec,
     validate_submit_time_template,
 )
-from warrener.workflow.spec.task_parser import TaskParser, assign_sites, parse_defaults
-from warrener.workflow.spec.triggers import DatasetSpec
+from warrener.workflow.spec.task_parser import TASK_NAME_RULE, TaskParser, assign_sites, parse_defaults
+from warrener.workflow.spec.triggers import DatasetSpec, TriggerSpec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -62,59 +66,96 @@ def get_size_error(text: str) -> str | None:
 
 
 class GroupSpec(SpecModel):
-    """A task group. At most `max` of its tasks are active at the same time in one run."""
+    """A task group."""
 
     max: int = Field(ge=1, le=1_000_000, strict=True)
+    """The maximum number of its tasks that are active at the same time in one run."""
 
 
 class ConcurrencySpec(SpecModel):
-    """Limits how many runs with the same key are active in a project. `when_full` decides what happens to the next."""
+    """Limits how many runs with the same key are active in a project."""
 
     key: Annotated[str, AfterValidator(validate_submit_time_template)] = Field(min_length=1, max_length=1_000)
+    """The concurrency key. Its templates can use `params` and `run`."""
     max: int = Field(default=1, ge=1, le=1_000, strict=True)
+    """The maximum number of active runs."""
     when_full: Literal["queue", "reject", "replace_waiting", "cancel_running"] = "queue"
+    """What happens to a new run when the maximum is reached."""
 
 
 class CodePackageSpec(SpecModel):
-    """The code package with the files of all jobs. `source` describes its origin, for display only."""
+    """The code package with the files of all jobs."""
 
     digest: DigestText
+    """The SHA-256 digest of the package."""
     source: str = Field(default="", max_length=2_000)
+    """The origin of the package, for display only."""
 
 
 class NotifySpec(SpecModel):
     """The events for which the owner of a run receives an email."""
 
     on: tuple[Literal["ended", "failed", "late"], ...] = Field(min_length=1, max_length=3)
+    """When to send an email."""
     to: Literal["owner"] = "owner"
+    """The recipient. Administrators set each owner's address."""
+
+
+_TaskDeclarations = Annotated[
+    dict[str, TaskFieldsSpec],
+    Field(min_length=1, json_schema_extra={"propertyNames": {"pattern": f"^{TASK_NAME_RULE.pattern.pattern}$"}}),
+]
 
 
 class WorkflowFieldsSpec(SpecModel):
-    """The top-level fields of a workflow."""
+    """A set of tasks and the dependencies between them."""
 
-    workflow: str
+    workflow: Annotated[str, ParsedAs(NameText)]
+    """The workflow's name."""
     version: str = Field(default="", max_length=64)
+    """A label for this version, in quotes."""
     description: str = ""
-    params: dict[str, Any] = Field(default={})
+    """A description of the workflow."""
+    params: Annotated[dict[str, Any], ParsedAs(ParamDeclarations)] = Field(default={})
+    """The parameters by name. Each is a default value, or a mapping such as `{type: integer, min: 1}`."""
     values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
+    """Named sets of parameter defaults, such as `prod`."""
     values_for: str | None = None
+    """The name of the set in `values` to use. `--env` sets this field."""
     code: CodePackageSpec | None = None
+    """The code package with the files of all jobs. `--dir` sets this field."""
     notify: NotifySpec | None = None
+    """Email notifications for the owner of a run."""
     site: SiteName = ""
+    """The site that holds the run directory. Defaults to the site of the first task."""
     task_class: ClassName = Field(default="", alias="class")
+    """The default class of the workflow's tasks."""
     concurrency: ConcurrencySpec | None = None
-    schedule: Any = None
-    on: Any = None
-    awaits: Any = None
+    """Limits the number of active runs with the same key."""
+    schedule: Annotated[Any, ParsedAs(ScheduleSpec | str | None)] = None
+    """When the workflow runs after it has been deployed. A string is short for `cron`."""
+    on: Annotated[Any, ParsedAs(TriggerSpec | None)] = None
+    """The data set announcements that start the workflow after it has been deployed."""
+    awaits: AwaitsField = None
+    """Wait conditions that are added to every task without `needs`."""
     datasets: dict[TopicName, DatasetSpec] = Field(default={}, max_length=100)
-    calendars: dict[str, Any] = Field(default={})
-    defaults: dict[str, Any] = Field(default={})
-    tasks: dict[str, Any]
+    """Freshness requirements for data sets, by name."""
+    calendars: Annotated[dict[str, Any], ParsedAs(Calendars)] = Field(default={})
+    """Named sets of days, for use in the schedule's `except`."""
+    defaults: Annotated[dict[str, Any], ParsedAs(TaskDefaultsSpec)] = Field(default={})
+    """Default values for all tasks."""
+    tasks: Annotated[dict[str, Any], ParsedAs(_TaskDeclarations)]
+    """The tasks by name."""
     finally_tasks: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
+    """Tasks that start after all other tasks have finished, regardless of their outcome."""
     on_failure: Literal["continue", "stop", "fail_fast"] = "continue"
+    """What happens after a task fails: other tasks continue, no new tasks start, or all tasks are cancelled."""
     workflows: dict[str, Any] = Field(default={}, max_length=MAX_SUB_WORKFLOWS)
+    """Sub-workflows by name, each a definition or a file name. A task runs one with `workflow: NAME`."""
     max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
+    """The maximum number of concurrent tasks in a run."""
     groups: dict[str, GroupSpec] = Field(default={}, max_length=1_000)
+    """Task groups, each with a concurrency limit that applies per run."""
 
 
 @dataclass(frozen=True, slots=True)

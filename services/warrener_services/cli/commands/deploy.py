@@ -99,7 +99,7 @@ def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = Non
 
 
 def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> str:
-    from warrener.workflow.spec.base import ensure_list
+    from warrener.core.shorthands import ensure_list
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
     if not (trigger := definition.definition.get("on")):

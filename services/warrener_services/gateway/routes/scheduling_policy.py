@@ -69,7 +69,7 @@ async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep
         problems = [
             f"classes.{name}.limits: {message}"
             for name, task_class in file.classes.items()
-            for message in check_limit_uses(task_class.limits, known)
+            for message in check_limit_uses([limit.to_use() for limit in task_class.limits], known)
         ]
         if problems:
             raise InvalidWorkflowError(problems)

@@ -279,7 +279,7 @@ def test_all_problems_are_reported_together():
         ({**JOB, "retry": {"on": ["exitt"]}}, ("tasks.t.retry.on[0]: 'exitt' is not a failure cause; "
 "did you mean 'exit'?")),
         ({**JOB, "needs": "u"}, "tasks.t.needs: expected a list, got the text 'u'; write [u]"),
-        ({**JOB, "needs": [{"task": "u", "case": 5}]}, "tasks.t.needs[0].case: expected a list, got the number 5"),
+        ({**JOB, "needs": [{"task": "u", "case": 5}]}, "tasks.t.needs[0].case[0]: expected text, got the number 5"),
         ({**JOB, "when": 5}, "tasks.t.when: expected an expression such as params.size > 10, got the number 5"),
         ({**JOB, "approve": "2h"}, "tasks.t.approve: expected true, or a mapping such as {timeout: 2h}, got the text"),
         ({**JOB, "approve": {"timeuot": 1}}, "tasks.t.approve.timeuot: unknown field 'timeuot'; did you mean"),
@@ -827,7 +827,7 @@ def test_invalid_sub_workflow_is_not_reported_as_missing() -> None:
     ("fields", "description"),
     [
         ({"undo": {"of": "a"}}, "unknown field"),
-        ({"limits": {"name": "tape", "keep": "run"}}, "expected attempt or task"),
+        ({"limits": {"name": "tape", "keep": "run"}}, "expected 'attempt' or 'task'"),
         ({"on_site_lost": "remake"}, "tasks.b.on_site_lost: expected"),
     ],
 )

@@ -71,5 +71,5 @@ def test_dependency_on_generated_tasks_inherits_condition() -> None:
 
 @pytest.mark.parametrize("text", [{"generates_tasks": True}, {"abort_on": {"exit": 1}}])
 def test_sub_workflow_task_cannot_generate_tasks_or_abort(text: dict[str, Any]) -> None:
-    with pytest.raises(InvalidWorkflowError, match="a sub-workflow task"):
+    with pytest.raises(InvalidWorkflowError, match=r"a sub-workflow .*; move it to a task of the sub-workflow"):
         WorkflowDefinition.parse({**FILE, **MORE, "tasks": {"a": {"workflow": "part", **text}}})

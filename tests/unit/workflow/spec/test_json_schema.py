@@ -4,81 +4,22 @@ from __future__ import annotations
 
 import json
 import re
+from copy import deepcopy
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 
 import pytest
+from jsonschema import Draft202012Validator
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.scheduling.retries import ResourceGrowth, RetryPolicy
 from warrener.workflow.loader import parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.control_flow import DependencySpec, ForEachSpec
 from warrener.workflow.spec.json_schema import build_json_schema
-from warrener.workflow.spec.kinds import (
-    AfterHookSpec,
-    BeforeHookSpec,
-    CallSpec,
-    EnvSpec,
-    JobSpec,
-    StageItemSpec,
-    SwitchSpec,
-)
-from warrener.workflow.spec.params import ParamSpec
-from warrener.workflow.spec.task import TaskDefaultsSpec, TaskFieldsSpec
-from warrener.workflow.spec.workflow import WorkflowFieldsSpec
 
+ROOT = Path(__file__).parents[4]
 SCHEMA = build_json_schema()
-TYPES = {
-    "string": str, "integer": int, "number": (int, float), "boolean": bool, "array": list, "object": dict,
-    "null": type(None),
-}  # fmt: skip
-
-
-def fits(value, schema):
-    """Return whether `value` matches `schema`. A keyword that `RULES` does not implement raises `KeyError`."""
-    return all(RULES[token](value, rule, schema) for token, rule in schema.items())
-
-
-def is_type(value, rule, _):
-    names = rule if isinstance(rule, list) else [rule]
-    return any(isinstance(value, TYPES[n]) and (n == "boolean" or not isinstance(value, bool)) for n in names)
-
-
-def reference(value, rule, _):
-    return fits(value, SCHEMA["$defs"][rule.removeprefix("#/$defs/")])
-
-
-def others(value, rule, schema):
-    if not isinstance(value, dict):
-        return True
-    rest = [item for name, item in value.items() if name not in schema.get("properties", {})]
-    return all(rule is not False and fits(item, rule) for item in rest)
-
-
-def properties(value, rule, _):
-    return not isinstance(value, dict) or all(fits(value[name], rule[name]) for name in rule if name in value)
-
-
-RULES = {
-    **dict.fromkeys(["$schema", "$defs", "title", "description", "default", "examples"], lambda *_: True),
-    "$ref": reference,
-    "type": is_type,
-    "properties": properties,
-    "additionalProperties": others,
-    "required": lambda v, rule, _: not isinstance(v, dict) or all(name in v for name in rule),
-    "propertyNames": lambda v, rule, _: not isinstance(v, dict) or all(fits(name, rule) for name in v),
-    "minProperties": lambda v, rule, _: not isinstance(v, dict) or len(v) >= rule,
-    "items": lambda v, rule, _: not isinstance(v, list) or all(fits(item, rule) for item in v),
-    "minItems": lambda v, rule, _: not isinstance(v, list) or len(v) >= rule,
-    "anyOf": lambda v, rule, _: any(fits(v, each) for each in rule),
-    "oneOf": lambda v, rule, _: sum(fits(v, each) for each in rule) == 1,
-    "enum": lambda v, rule, _: v in rule,
-    "const": lambda v, rule, _: v == rule,
-    "pattern": lambda v, rule, _: not isinstance(v, str) or re.search(rule, v) is not None,
-    "maxLength": lambda v, rule, _: not isinstance(v, str) or len(v) <= rule,
-    "minimum": lambda v, rule, _: not isinstance(v, (int, float)) or v >= rule,
-    "maximum": lambda v, rule, _: not isinstance(v, (int, float)) or v <= rule,
-}
+VALIDATOR = Draft202012Validator(SCHEMA)
 
 SECTIONS = {
     "env": ["{}", "{requirements: [a==1], python: '3.11'}", "{lock: 'a==1 --hash=sha256:0'}"],
@@ -135,6 +76,11 @@ WRONG = [
     "workflow: w\ntasks: {t: {job: {argv: [a]}, retry: {cuont: 1}}}",
     "workflow: w\ntasks: {t: {job: {argv: [a]}, needs: a}}",
     "workflow: w\ntasks: {t: {stage: []}}",
+    "workflow: w\ntasks: {t: {job: {argv: [a], files: '{{ run.id }}'}}}",
+    "workflow: w\ntasks: {t: {switch: {cases: '{{ run.id }}'}}}",
+    "workflow: w\ntasks: {t: {job: {argv: [a]}, for_each: {over: 2}}}",
+    "workflow: w\ntasks: {t: {job: {argv: [a]}, limits: {name: a, unit: 2}}}",
+    "workflow: w\nworkflows: {s: {tasks: {t: {job: {argv: [a]}, neds: []}}}}\ntasks: {t: {workflow: s}}",
     "workflow: w\ntasks: {t: {job: {argv: [a], resources: {memory: 8}}}}",
     "workflow: w\ntasks: {t: {job: {argv: [a], resources: {cpus: 0}}}}",
     "workflow: w\ntasks: {t: {job: {argv: [a], resources: {mem: 8GiB}}}}",
@@ -150,54 +96,102 @@ WRONG = [
 def test_valid_workflow_matches_schema(text):
     value, _ = parse_yaml(text, "x")
     WorkflowDefinition.parse(value)
-    assert fits(value, SCHEMA)
+    VALIDATOR.validate(value)
 
 
 @pytest.mark.parametrize("text", WRONG)
 def test_invalid_workflow_is_rejected_by_schema_and_parser(text):
     value, _ = parse_yaml(text, "x")
-    assert not fits(value, SCHEMA)
+    assert not VALIDATOR.is_valid(value)
     with pytest.raises(InvalidWorkflowError):
         WorkflowDefinition.parse(value)
 
 
-def test_every_example_matches_schema():
-    for path in sorted(Path(__file__).parents[4].glob("examples/**/*.y*ml")):
-        value, _ = parse_yaml(path.read_text(), path.name)
-        if isinstance(value, dict) and "workflow" in value:
-            WorkflowDefinition.parse(value)
-            assert fits(value, SCHEMA), path
+def load_examples():
+    """Return the workflows of the example files and of the documentation, by the place where they appear."""
+    texts = {str(path.relative_to(ROOT)): path.read_text() for path in sorted(ROOT.glob("examples/**/*.y*ml"))}
+    for page in (ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))):
+        blocks = re.findall(r"^```yaml\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+        texts |= {f"{page.relative_to(ROOT)}-{n}": text for n, text in enumerate(blocks)}
+    return {
+        name: parse_yaml(text, name)[0] for name, text in texts.items() if re.search(r"^workflow:", text, re.MULTILINE)
+    }
 
 
-def fields(model):
-    return {field.alias or name for name, field in model.model_fields.items()}
+EXAMPLES = load_examples()
 
 
-DEFS = SCHEMA["$defs"]
+def iter_paths(value, path=()):
+    """Yield the path of every value inside a JSON value."""
+    children = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
+    for key, child in children:
+        yield (*path, key)
+        yield from iter_paths(child, (*path, key))
 
 
-@pytest.mark.parametrize(
-    ("schema", "names"),
-    [
-        (SCHEMA, fields(WorkflowFieldsSpec)),
-        (DEFS["task"], fields(TaskFieldsSpec)),
-        (SCHEMA["properties"]["defaults"], fields(TaskDefaultsSpec)),
-        (DEFS["retry"]["anyOf"][1], fields(RetryPolicy)),
-        (DEFS["param"]["anyOf"][1], fields(ParamSpec)),
-        (DEFS["env"], fields(EnvSpec)),
-        (DEFS["stage"]["items"], fields(StageItemSpec)),
-        (DEFS["job"], fields(JobSpec) - {"setup", "code", "secrets"} | {"shell"}),
-        (DEFS["job"]["properties"]["before"], fields(BeforeHookSpec) | {"shell"}),
-        (DEFS["job"]["properties"]["after"], fields(AfterHookSpec) | {"shell"}),
-        (DEFS["retry"]["anyOf"][1]["properties"]["grow"], fields(ResourceGrowth)),
-        (DEFS["call"], fields(CallSpec)),
-        (DEFS["switch"], fields(SwitchSpec)),
-        (DEFS["for_each"], fields(ForEachSpec)),
-        (DEFS["task"]["properties"]["needs"]["items"]["anyOf"][1], fields(DependencySpec)),
-    ],
-)
-def test_schema_has_same_fields_as_models(schema, names):
-    assert schema["properties"].keys() == names
+def list_distinct_fields():
+    """Return an example and a path in it for each field that the examples use. Short examples are preferred."""
+    found = {}
+    for example in sorted(EXAMPLES.values(), key=lambda example: len(str(example))):
+        for path in iter_paths(example):
+            is_named = path[0] in ("tasks", "params", "workflows") and len(path) > 1
+            steps = (path[0], "NAME", *path[2:]) if is_named else path
+            found.setdefault(".".join(step if isinstance(step, str) else "N" for step in steps), (example, path))
+    return [pytest.param(*place, id=name) for name, place in found.items()]
+
+
+def get_problems(workflow):
+    try:
+        WorkflowDefinition.parse(workflow)
+    except InvalidWorkflowError as error:
+        return error.problems
+    return []
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_every_example_matches_schema(name):
+    assert not get_problems(EXAMPLES[name])
+    VALIDATOR.validate(EXAMPLES[name])
+
+
+@pytest.mark.parametrize(("example", "path"), list_distinct_fields())
+def test_schema_accepts_every_value_that_parser_accepts_and_no_misspelled_field(example, path):
+    workflow, key = deepcopy(example), path[-1]
+    parent = reduce(getitem, path[:-1], workflow)
+    original = parent[key]
+    for value in (None, 2, "5m", "{{ run.id }}", [], {}, [original]):
+        parent[key] = value
+        if not get_problems(workflow):
+            VALIDATOR.validate(workflow)
+    if isinstance(key, str):
+        del parent[key]
+        parent[f"{key}x"] = original
+        # A key that the parser does not call an unknown field is a name that the user chose.
+        if any(f"unknown field '{key}x'" in problem for problem in get_problems(workflow)):
+            assert not VALIDATOR.is_valid(workflow)
+
+
+def test_every_property_has_a_description():
+    forms = [(name, form) for name, model in SCHEMA["$defs"].items() for form in model.get("anyOf", [model])]
+    described = {
+        f"{model}.{name}": field.get("description")
+        for model, form in forms
+        for name, field in form.get("properties", {}).items()
+    }
+    assert {"SubWorkflow.tasks", "RetryPolicy.delay", "JobSpec.shell"} <= described.keys()
+    assert [name for name, description in described.items() if not description] == []
+
+
+def test_schema_omits_the_fields_that_only_a_dispatch_has():
+    assert SCHEMA["$defs"]["JobSpec"]["properties"].keys().isdisjoint({"setup", "code", "secrets"})
+
+
+def test_default_durations_are_written_as_in_a_workflow():
+    assert SCHEMA["$defs"]["ScheduleSpec"]["properties"]["misfire_after"]["default"] == "5m"
+
+
+def test_schema_is_a_valid_json_schema():
+    Draft202012Validator.check_schema(SCHEMA)
 
 
 def test_schema_is_json_serializable():
