@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from warrener.api.runs import RunRequest
     from warrener.client.async_client import AsyncClient
+    from warrener.client.builder import Task, Workflow
     from warrener.client.sync_client import Client
     from warrener.core.errors import (
         ClientClosedError,
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     )
     from warrener.worker.functions.progress import last_progress, progress
     from warrener.worker.functions.worker import Worker
-    from warrener.workflow.builder import Task, Workflow
 
 __all__ = [
     "AsyncClient",
@@ -62,9 +62,9 @@ _EXPORT_MODULES = {
     "AsyncClient": "warrener.client.async_client",
     "Client": "warrener.client.sync_client",
     "RunRequest": "warrener.api.runs",
-    "Task": "warrener.workflow.builder",
+    "Task": "warrener.client.builder",
     "Worker": "warrener.worker.functions.worker",
-    "Workflow": "warrener.workflow.builder",
+    "Workflow": "warrener.client.builder",
     **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.progress"),
     **dict.fromkeys(
         (

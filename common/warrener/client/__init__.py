@@ -4,6 +4,7 @@
     async_client.py    `AsyncClient`, the client for asyncio
     endpoints/         the methods of both clients, grouped by topic
     connection.py      sends and retries requests, for asyncio or by blocking
+    builder.py         `Workflow` and `Task`, the Python API for building workflows
     address.py         finds the gateway's address
     requests.py        validates and serializes the arguments of requests
     responses.py       parses responses, and decides when to retry

@@ -20,11 +20,11 @@ from typing import Any
 from warrener.api.runs import MAX_BULK_RUNS, RunRequest, RunResult, SubmittedRun
 from warrener.client import requests, responses
 from warrener.client.batching import SubmissionBatcher
+from warrener.client.builder import Workflow
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
-from warrener.workflow.builder import Workflow
 
 Arguments = Mapping[str, Json]
 """The keyword arguments of a call."""

@@ -23,7 +23,7 @@ from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.validation import find_non_json, format_error_detail, format_problems
 
 if TYPE_CHECKING:
-    from warrener.workflow.builder import Workflow
+    from warrener.client.builder import Workflow
 
 
 TIMEOUT_S = 30.0

@@ -3,7 +3,6 @@
 This package performs no I/O except reading files, and never reads the clock.
 
 loader.py             loads YAML and the files it references, and reports each problem with its line number
-builder.py            the Python API for building workflows
 spec/                 the models for workflow and task fields, their defaults, and the JSON Schema for editors
 templates/            compiles and evaluates `{{ … }}` templates
 planning/             validates the task graph, and builds and revises the plan of a run

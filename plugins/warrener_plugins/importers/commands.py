@@ -221,7 +221,7 @@ def _validate_result(result: ImportReport, file: str) -> WorkflowDefinition:
 
 def _submit_or_write(result: ImportReport, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
     """Validate the imported workflow, then submit it or write it."""
-    from warrener.workflow.builder import dump_yaml
+    from warrener.client.builder import dump_yaml
     from warrener_services.cli.commands.submit import submit_definition
 
     definition = _validate_result(result, file)
@@ -233,7 +233,7 @@ def _submit_or_write(result: ImportReport, file: str, output: Path | None, submi
 
 
 def _write_bundle(result: ImportReport, definitions: tuple[dict[str, Json], ...], directory: Path | None) -> None:
-    from warrener.workflow.builder import dump_yaml
+    from warrener.client.builder import dump_yaml
 
     if directory is None:
         _write_output(result.format_header_comments() + "---\n".join(map(dump_yaml, definitions)), None)

@@ -15,6 +15,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from warrener.client.builder import Workflow
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation import (
     MAX_PROBLEMS,
@@ -27,7 +28,6 @@ from warrener.core.validation import (
     format_problems,
     suggest_name,
 )
-from warrener.workflow.builder import Workflow
 from warrener.workflow.planning.graph import find_cycle, format_cycle
 from warrener_plugins.importers.base import build_task_names, sanitize_workflow_name
 

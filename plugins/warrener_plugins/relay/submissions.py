@@ -21,7 +21,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
 
 if TYPE_CHECKING:
-    from warrener.workflow.builder import Workflow
+    from warrener.client.builder import Workflow
 
     _WorkflowSource = Workflow | Mapping[str, Json] | Path | str
 

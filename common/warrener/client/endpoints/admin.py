@@ -33,7 +33,7 @@ from warrener.client.requests import as_list, build_path, build_run_request, bui
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.workflow.builder import Workflow
+    from warrener.client.builder import Workflow
 
 
 class AdminApi(Endpoints):

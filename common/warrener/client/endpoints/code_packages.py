@@ -18,7 +18,7 @@ from warrener.core.json_utils import Json
 from warrener.fs.code_package import GIT_PREFIX, PACKAGE_CHUNK_BYTES, CodePackage, build_package, checkout_git_source
 
 if TYPE_CHECKING:
-    from warrener.workflow.builder import Workflow
+    from warrener.client.builder import Workflow
 
     _WorkflowSource = Workflow | Mapping[str, Json] | Path | str
 

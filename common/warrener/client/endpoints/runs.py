@@ -54,7 +54,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.messages.control import RunCompletion
 
 if TYPE_CHECKING:
-    from warrener.workflow.builder import Workflow
+    from warrener.client.builder import Workflow
 
 RunHandle = TypeVar("RunHandle")
 """The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""

@@ -16,7 +16,7 @@ from warrener.client.requests import as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.workflow.builder import Workflow
+    from warrener.client.builder import Workflow
 
 
 class ScheduleApi(Endpoints):

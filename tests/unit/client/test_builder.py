@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import warrener
+from warrener.client.builder import Task, Workflow
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.builder import Task, Workflow
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.plan import RunContext
 from warrener.workflow.planning.unresolved_spec import resolve_spec
