@@ -162,7 +162,7 @@ def test_every_workflow_field_and_filter_is_documented() -> None:
     named = set(schema["properties"]) | set(filters.FILTERS)
     for definition in schema["$defs"].values():
         named |= {name for form in definition.get("anyOf", [definition]) for name in form.get("properties", ())}
-    assert sorted(name for name in named if not re.search(rf"`{name}\b|\b{name}:|{{{name}:", page)) == []
+    assert sorted(name for name in named if not re.search(rf"`{name}\b|\b{name}:|{{{name}:|, {name}}}", page)) == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
