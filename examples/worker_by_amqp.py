@@ -22,8 +22,8 @@ ME = {"worker": NAME, "instance_id": uuid.uuid4().hex}
 
 
 def shard_of(run: str) -> int:
-    c6, c7, c8 = ("0123456789abcdefghjkmnpqrstvwxyz".index(run[-n]) for n in (6, 7, 8))
-    return (c8 << 10 | c7 << 5 | c6) >> 3 & 1023
+    high, low = ("0123456789abcdefghjkmnpqrstvwxyz".index(character) for character in run[-2:])
+    return 32 * high + low
 
 
 def ref(one: dict) -> dict:

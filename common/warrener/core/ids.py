@@ -1,9 +1,14 @@
 """IDs and names of runs, tasks, attempts, workers and projects.
 
-A run ID is short, sorts by creation time, and contains the run's shard. It has 80 bits: 42 bits of milliseconds since
-1970, 10 bits for the shard, and 28 random bits. They are written as 16 lowercase characters of Crockford's base 32
-(https://www.crockford.com/base32.html). Paging, the order in which runs are admitted, and the choice of the latest run
-all rely on this sort order.
+A run ID has 16 lowercase characters of Crockford's base 32 (https://www.crockford.com/base32.html), in three parts:
+
+    k7f2q d1zpmjh0g 0b
+    |     |         the run's shard (10 bits)
+    |     milliseconds since 1970 (42 bits), then 3 random bits
+    25 random bits
+
+The random part comes first, so that a short prefix names a run even if many runs were created together. IDs therefore
+do not sort by time. Wherever the age of runs matters, compare `get_creation_key(run)` instead.
 
 A task is identified by its run and its number within the run. An attempt is identified by its task and an attempt
 number that starts at 1.
@@ -33,13 +38,14 @@ ITEM_NAME_PATTERN = r"[^/\[]+\[[^\]]*\]"
 LAST_RUN_NAME = "last"
 """The name of the most recently submitted top-level run. It cannot be an ID prefix, because IDs contain no `l`."""
 
+RANDOM_PREFIX_LENGTH = 5
+"""The number of random characters at the start of a run ID."""
+
 MAX_SHARDS = 1024
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 _DIGIT_VALUES = {letter: value for value, letter in enumerate(_ALPHABET)}
 _DIGIT_PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
-_RANDOM_BITS = 28
 _INSTANCE_RANDOM_BITS = 38
-_SHARD_BITS = 10
 _NAME_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?")
 _RUN_ID_PATTERN = re.compile(f"[{_ALPHABET}]{{16}}")
 
@@ -88,9 +94,14 @@ NO_ATTEMPT = AttemptRef(RunId("0" * 16), 0, 1)
 
 def new_run_id(now: datetime, shard: int, rng: Random) -> RunId:
     """Generate an ID for a new run in the given shard."""
-    milliseconds = int(now.timestamp() * 1000)
-    number = (milliseconds << _SHARD_BITS | shard) << _RANDOM_BITS | rng.getrandbits(_RANDOM_BITS)
-    return RunId(_encode_base32(number))
+    prefix, suffix = divmod(rng.getrandbits(28), 8)
+    number = (prefix << 42 | int(now.timestamp() * 1000)) << 3 | suffix
+    return RunId(_encode_base32(number << 10 | shard))
+
+
+def get_creation_key(run: str) -> str:
+    """Return a unique key by which runs sort from oldest to newest. `build_creation_key` is the same in SQL."""
+    return run[RANDOM_PREFIX_LENGTH:] + run[:RANDOM_PREFIX_LENGTH]
 
 
 def new_instance_id(now: datetime, rng: Random) -> InstanceId:
@@ -101,9 +112,7 @@ def new_instance_id(now: datetime, rng: Random) -> InstanceId:
 
 def get_run_shard(run: str) -> int:
     """Return the shard that is encoded in a run ID."""
-    # The 10 shard bits are above the 28 random bits, which puts them in the 8th to 6th characters from the right.
-    high = _DIGIT_VALUES[run[-8]] << 10 | _DIGIT_VALUES[run[-7]] << 5 | _DIGIT_VALUES[run[-6]]
-    return high >> 3 & MAX_SHARDS - 1
+    return _DIGIT_VALUES[run[-2]] << 5 | _DIGIT_VALUES[run[-1]]
 
 
 def choose_shard(run_key: RunKey, shards: int) -> int:

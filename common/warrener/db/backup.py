@@ -26,7 +26,7 @@ from sqlalchemy import URL, Connection, func, select, text
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 from warrener.db import migrations
 from warrener.db.store import open_store, parse_database_url
-from warrener.db.tables import metadata, restore_points, to_microseconds
+from warrener.db.tables import format_creation_key, metadata, restore_points, to_microseconds
 
 _EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 _MAX_POLLS = 10
@@ -284,6 +284,7 @@ def _choose_restore_number(last_number: int, now: datetime) -> int:
 
 
 def _build_restore_point_insert(number: int, now: datetime) -> str:
-    values = f"{number}, COALESCE(MAX(id), ''), {to_microseconds(now)}"
-    # only numbers are interpolated
-    return f"INSERT INTO restore_points (number, last_run, at) SELECT {values} FROM runs"  # noqa: S608
+    # Only numbers and our own SQL are interpolated.
+    newest = f"SELECT id FROM runs ORDER BY {format_creation_key('id')} DESC LIMIT 1"  # noqa: S608
+    values = f"{number}, COALESCE(({newest}), ''), {to_microseconds(now)}"
+    return f"INSERT INTO restore_points (number, last_run, at) VALUES ({values})"  # noqa: S608

@@ -91,7 +91,7 @@ class RestorePoint:
 
     Attributes:
         number: The incarnation number, which increases with each restore.
-        last_run: The highest run ID in the backup.
+        last_run: The newest run in the backup.
         at: The time of the restore.
     """
 

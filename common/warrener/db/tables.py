@@ -20,6 +20,7 @@ from sqlalchemy import (
     BigInteger,
     Boolean,
     Column,
+    ColumnElement,
     Dialect,
     Double,
     Index,
@@ -33,12 +34,14 @@ from sqlalchemy import (
     TextClause,
     TypeDecorator,
     UniqueConstraint,
+    func,
+    literal_column,
     text,
 )
 
 from warrener.core.errors import StoreRejectedError
 from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
-from warrener.core.ids import DEFAULT_PROJECT, RunId
+from warrener.core.ids import DEFAULT_PROJECT, RANDOM_PREFIX_LENGTH, RunId
 from warrener.db.rows import events
 from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.ordering import NEVER, TaskSortKey
@@ -146,6 +149,17 @@ def _build_partial_index(name: str, where: TextClause, *columns: str | TextClaus
     return Index(name, *columns, sqlite_where=where, postgresql_where=where)
 
 
+def format_creation_key(column: str) -> str:
+    """Return the SQL text of `warrener.core.ids.get_creation_key` for a column of run IDs."""
+    return f"(substr({column}, {RANDOM_PREFIX_LENGTH + 1}) || substr({column}, 1, {RANDOM_PREFIX_LENGTH}))"
+
+
+def build_creation_key(run: ColumnElement[Any]) -> ColumnElement[str]:
+    """Return `format_creation_key` as an expression. Its numbers are not bound, so that it matches the indexes."""
+    one, length, rest = (literal_column(str(n), Integer) for n in (1, RANDOM_PREFIX_LENGTH, RANDOM_PREFIX_LENGTH + 1))
+    return func.substr(run, rest, type_=Text).concat(func.substr(run, one, length))
+
+
 Serial = BigInteger().with_variant(Integer, "sqlite")
 
 installation = Table(
@@ -160,7 +174,7 @@ restore_points = Table(
     "restore_points",
     metadata,
     Column("number", Integer, primary_key=True, autoincrement=False),
-    Column("last_run", Text, nullable=False),  # The highest run ID in the backup.
+    Column("last_run", Text, nullable=False),  # The newest run in the backup.
     Column("at", Timestamp, nullable=False),
 )
 
@@ -292,7 +306,7 @@ runs = Table(
     # The class that provides default retries instead of `task_class`. If empty, each task's own class does.
     Column("retry_class", Text),
     _build_partial_index("runs_inheriting", INHERITS_ORIGIN, "id"),
-    _build_partial_index("runs_queued", IS_QUEUED, "id"),
+    _build_partial_index("runs_queued", IS_QUEUED, text(format_creation_key("id"))),
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _build_partial_index("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
     Index("runs_times", "workflow", "logical_time", "accepted_at"),
@@ -301,11 +315,17 @@ runs = Table(
     _build_partial_index("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),
     _build_partial_index("runs_paused", text("paused_at IS NOT NULL"), "shard"),
     UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
-    _build_partial_index("runs_accepted", IS_ACCEPTED, "id"),
+    Index("runs_created", text(format_creation_key("id"))),
+    _build_partial_index("runs_accepted", IS_ACCEPTED, text(format_creation_key("id"))),
     _build_partial_index("runs_finished", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
     _build_partial_index("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
     _build_partial_index("runs_with_site", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
 )
+
+TASK_SORT_COLUMNS = tuple(
+    format_creation_key("run") if name == "run_creation_key" else name for name in TaskSortKey._fields
+)
+"""The SQL text of each field of `TaskSortKey`."""
 
 tasks = Table(
     "tasks",
@@ -357,7 +377,7 @@ tasks = Table(
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),
-    _build_partial_index("tasks_ready", IS_READY, "shard", "scheduling_key", *TaskSortKey._fields),
+    _build_partial_index("tasks_ready", IS_READY, "shard", "scheduling_key", *map(text, TASK_SORT_COLUMNS)),
     _build_partial_index(
         "tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING_EXPRESSION)
     ),
@@ -375,7 +395,7 @@ run_annotations = Table(
     Column("n", Integer, nullable=False),  # 0 for the run's note, and 1 or more for its tags.
     Column("text", Text, nullable=False),
     PrimaryKeyConstraint("run", "n"),
-    _build_partial_index("run_annotations_tag", IS_TAG, "text", "run"),
+    _build_partial_index("run_annotations_tag", IS_TAG, "text", text(format_creation_key("run"))),
 )
 
 needs = Table(

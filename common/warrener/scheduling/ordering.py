@@ -54,7 +54,7 @@ class TaskSortKey(NamedTuple):
     queued_at: datetime
     minus_path_s: float
     ready_at: datetime
-    run: RunId
+    run_creation_key: str  # See `warrener.core.ids.get_creation_key`.
     n: int
 
 

@@ -8,6 +8,7 @@ from random import Random, SystemRandom
 from typing import cast
 
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s, stopped_cpu_clock
+from warrener.core.ids import get_creation_key
 from warrener.db.base import RestorePoint
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.signing import SchedulerKeys
@@ -51,7 +52,7 @@ class SchedulerConfig:
         If the run predates the last restore, the number skips past any attempt that may have started after the backup
         was taken.
         """
-        if self.restored is None or row.run > self.restored.last_run:
+        if self.restored is None or get_creation_key(row.run) > get_creation_key(self.restored.last_run):
             return row.attempt + 1
         return max(row.attempt, self.restored.number * _ATTEMPTS_PER_RESTORE) + 1
 

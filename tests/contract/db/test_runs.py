@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import RunKey, TaskRef, new_run_id
+from warrener.core.ids import RunKey, TaskRef, get_creation_key, new_run_id
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.rows.runs import DefinitionRow, RunFilter, build_annotations
@@ -44,7 +44,7 @@ async def test_child_runs_of_run_are_found(store: Store) -> None:
     second.key, other.finished_at = "k2", NOW
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[outer, first, second, other]))))
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(outer.id, 0))) == max(
-        first, second, key=lambda one: one.id
+        first, second, key=lambda one: get_creation_key(one.id)
     )
     assert set(await store.read(lambda tx: tx.runs.list_active_children(outer.id))) == {first.id, second.id}
     assert not await store.read(lambda tx: tx.runs.list_active_children(first.id))
@@ -146,7 +146,9 @@ async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[paused, far, *children]))))
     assert await store.read(lambda tx: tx.runs.list_paused([0, 1])) == [paused.id]
-    assert await store.read(lambda tx: tx.runs.get_latest_top_level()) == max(paused, far, key=lambda run: run.id)
+    assert await store.read(lambda tx: tx.runs.get_latest_top_level()) == max(
+        paused, far, key=lambda run: get_creation_key(run.id)
+    )
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(paused.id, 0))) == children[1]
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(far.id, 0))) is None
 
@@ -162,7 +164,7 @@ async def test_runs_are_listed_newest_first_and_found_by_id_prefix(store: Store)
     assert await store.read(lambda tx: tx.runs.list(RunFilter(owner="you"))) == []
     assert await store.read(lambda tx: tx.runs.list(RunFilter(workflow="w", limit=1))) == [rows[3]]
     assert await store.read(lambda tx: tx.runs.find_by_prefix(rows[2].id[:12])) == [rows[2]]
-    assert await store.read(lambda tx: tx.runs.find_by_prefix("")) == [rows[3], rows[2], rows[1]]
+    assert await store.read(lambda tx: tx.runs.find_by_prefix("")) == sorted(rows, key=lambda run: run.id)[:3]
     assert await store.read(lambda tx: tx.runs.find_by_prefix("zz")) == []
 
 

@@ -16,7 +16,7 @@ from warrener.db.base import Store
 from warrener.db.changes import AttemptChanges, ChangeSet, MapChanges, TaskChanges
 from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.rows.tasks import AttemptRow, TaskChange, TaskRow, UsageRow
-from warrener.scheduling.ordering import NEVER, TaskSortKey, get_aged_level, get_initial_level
+from warrener.scheduling.ordering import NEVER, get_aged_level, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
 
@@ -94,8 +94,8 @@ async def test_ready_tasks_are_listed_in_sort_order(store: Store) -> None:
     ]
     await insert_tasks(store, *rows, *apart)
     found = await store.read(lambda tx: tx.tasks.list_ready([0, 1], JOB_KEY, 150))
-    turns = sorted(map(attrgetter(*TaskSortKey._fields), rows))
-    assert [*map(attrgetter(*TaskSortKey._fields), found)] == turns[:150]
+    turns = sorted(map(attrgetter("sort_key"), rows))
+    assert [*map(attrgetter("sort_key"), found)] == turns[:150]
     assert sorted(await store.read(lambda tx: tx.tasks.list_ready_queues([1, 2]))) == [SchedulingKey("env"), JOB_KEY]
     assert await store.read(lambda tx: tx.tasks.list_ready_queues([0])) == []
 

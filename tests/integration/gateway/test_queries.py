@@ -21,6 +21,7 @@ from warrener.core.errors import (
     TaskFailedError,
     WarrenerError,
 )
+from warrener.core.ids import get_creation_key
 from warrener.core.kinds import TaskKind
 from warrener.db.base import Store
 from warrener.db.rows.workers import WorkerRow
@@ -31,14 +32,17 @@ from warrener.messages.heartbeats import Heartbeat
 
 async def test_run_is_found_by_id_prefix(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, {"day": "d"}, owner="ada")
-    found = await client.get_status(submitted.id[:15].upper())
+    found = await client.get_status(submitted.id[:3].upper())
     assert (found.id, found.state, found.params, found.tasks) == (submitted.id, "accepted", {"day": "d"}, [])
 
 
 async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
-    one, two = [await client.submit(WORKFLOW, owner="ada") for _ in range(2)]
-    with pytest.raises(ConflictError, match=f"several run IDs start with {one.id[:4]}: .*{two.id}"):
-        await client.get_status(one.id[:4])
+    by_prefix: dict[str, str] = {}
+    while (run := (await client.submit(WORKFLOW, owner="ada")).id)[0] not in by_prefix:
+        by_prefix[run[0]] = run
+    first, second = sorted([run, by_prefix[run[0]]])
+    with pytest.raises(ConflictError, match=f"several run IDs start with {run[0]}: {first}.*{second}"):
+        await client.get_status(run[0])
 
 
 @pytest.mark.parametrize(
@@ -63,7 +67,7 @@ async def test_runs_are_listed_newest_first_in_pages(client: AsyncClient) -> Non
     first = await client.list_runs(owner="ada", limit=3)
     rest = await client.list_runs(owner="ada", limit=3, before=first.next)
     listed = [run.id for run in [*first.runs, *rest.runs]]
-    assert listed == sorted((run.id for run in runs), reverse=True)
+    assert listed == sorted((run.id for run in runs), key=get_creation_key, reverse=True)
     assert rest.next is None
     assert (await client.list_runs(owner="grace")).runs == []
 

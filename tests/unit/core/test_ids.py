@@ -1,4 +1,4 @@
-"""Tests that run IDs encode their shard and sort by time, and that names contain only safe characters."""
+"""Tests that run IDs encode their shard and creation time, and that names contain only safe characters."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from warrener.core.ids import (
     RunKey,
     TaskRef,
     choose_shard,
+    get_creation_key,
     get_run_shard,
     is_project_name,
     is_valid_name,
@@ -37,11 +38,16 @@ def test_run_id_encodes_shard(moment: datetime) -> None:
 
 # the test adds the time zone
 @given(st.datetimes(datetime(1971, 1, 1), datetime(2100, 1, 1)), st.integers(1, 10**9), st.randoms())  # noqa: DTZ001
-def test_run_ids_sort_by_time(moment: datetime, later_ms: int, rng: Random) -> None:
+def test_creation_keys_sort_by_time(moment: datetime, later_ms: int, rng: Random) -> None:
     moment = moment.replace(tzinfo=UTC)
     first = new_run_id(moment, rng.randrange(MAX_SHARDS), rng)
     second = new_run_id(moment + timedelta(milliseconds=later_ms), rng.randrange(MAX_SHARDS), rng)
-    assert first < second
+    assert get_creation_key(first) < get_creation_key(second)
+
+
+def test_runs_created_together_have_different_prefixes() -> None:
+    rng = Random(3)
+    assert len({new_run_id(NOW, 5, rng)[:4] for _ in range(100)}) == 100
 
 
 def test_ids_created_in_same_millisecond_are_unique() -> None:

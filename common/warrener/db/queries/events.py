@@ -54,6 +54,7 @@ from warrener.db.rows.events import (
 from warrener.db.rows.runs import RunExclusion
 from warrener.db.tables import (
     audit_entries,
+    build_creation_key,
     entries,
     inbox_items,
     inherited_urgencies,
@@ -343,9 +344,9 @@ class SqlEventQueries:
         at = run_outcomes.c
         query = _SELECT_OUTCOMES.where(at.workflow == schedule, at.time >= start, at.time < end)
         query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))
-        query = query.order_by(at.time.desc(), at.run.desc()).limit(limit)
+        query = query.order_by(at.time.desc(), build_creation_key(at.run).desc()).limit(limit)
         found += (TimedRun(*row) for row in self._connection.execute(query))
-        return sorted({one.run: one for one in found}.values(), reverse=True)[:limit]
+        return sorted({one.run: one for one in found}.values(), key=TimedRun.get_sort_key, reverse=True)[:limit]
 
 
 def _aggregate_urgency(table: Table) -> list[ColumnElement[Any]]:

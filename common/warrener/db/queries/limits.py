@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindparam, delete, func, insert, select
+from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindparam, delete, func, insert, select, text
 
 from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition
 from warrener.db.rows.limits import (
@@ -24,6 +24,7 @@ from warrener.db.scheduling_keys import LIMITS_SEPARATOR, decode_scheduling_key,
 from warrener.db.tables import (
     IS_IN_FLIGHT,
     IS_READY,
+    TASK_SORT_COLUMNS,
     buckets,
     holds,
     installation,
@@ -34,7 +35,6 @@ from warrener.db.tables import (
     tasks,
 )
 from warrener.scheduling.limits import LimitAllocation, StartRate
-from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 _HAS_LIMITS = tasks.c.scheduling_key.contains(LIMITS_SEPARATOR)
@@ -89,7 +89,7 @@ class SqlLimitQueries:
 
     def list_tasks(self, keys: Collection[SchedulingKey], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
         since = tasks.c.dispatched_at if in_flight else tasks.c.ready_at
-        order = (since,) if in_flight else tuple(tasks.c[name] for name in TaskSortKey._fields)
+        order = (since,) if in_flight else map(text, TASK_SORT_COLUMNS)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
         condition, bound = build_in_texts_condition(
             self._connection, tasks.c.scheduling_key, [*map(encode_scheduling_key, keys)]

@@ -19,10 +19,11 @@ from functools import lru_cache
 
 from sqlalchemy import BigInteger, ColumnElement, Integer, Text, TextClause, TextualSelect, bindparam, text
 
-from warrener.db.tables import AGEING_EXPRESSION, to_microseconds
+from warrener.db.tables import AGEING_EXPRESSION, TASK_SORT_COLUMNS, to_microseconds
 from warrener.scheduling.ordering import AGEING_INTERVAL, BOTTOM_LEVEL, MAX_AGEING_LEVELS, TaskSortKey
 
 _ORDER_BY = ", ".join(TaskSortKey._fields)
+_SORT_COLUMNS = {name: f"{sql} AS {name}" for name, sql in zip(TaskSortKey._fields, TASK_SORT_COLUMNS, strict=True)}
 _READY_CONDITION = "state = 'ready' AND shard = {0} AND scheduling_key = :key"
 _UNION = " UNION ALL "
 _POSTGRESQL_MERGE_WIDTH = 16
@@ -49,9 +50,9 @@ def build_select_first_ready(
 def _build_postgresql_merge(shards: Sequence[int], names: Sequence[str]) -> str:
     # Each branch repeats the outer ORDER BY and LIMIT. Otherwise PostgreSQL would sort all rows of all branches.
     order_and_limit = f" ORDER BY {_ORDER_BY} LIMIT :limit"
+    selected = ", ".join([*names, *(sql for name, sql in _SORT_COLUMNS.items() if name not in names)])
     parts = [
-        f"SELECT {', '.join(names)} FROM tasks WHERE {_READY_CONDITION.format(shard)}{order_and_limit}"
-        for shard in shards
+        f"SELECT {selected} FROM tasks WHERE {_READY_CONDITION.format(shard)}{order_and_limit}" for shard in shards
     ]
     while len(parts) > 1:
         parts = [
@@ -59,16 +60,20 @@ def _build_postgresql_merge(shards: Sequence[int], names: Sequence[str]) -> str:
             f"AS merged{order_and_limit}"
             for at in range(0, len(parts), _POSTGRESQL_MERGE_WIDTH)
         ]
-    return parts[0]
+    return f"SELECT {', '.join(names)} FROM ({parts[0]}) AS merged ORDER BY {_ORDER_BY}"
 
 
 def _build_sqlite_merge(shards: Sequence[int], names: Sequence[str]) -> str:
     if len(shards) > _MAX_SQLITE_BRANCHES:
         condition = f"state = 'ready' AND scheduling_key = :key AND shard IN ({', '.join(map(str, shards))})"
-        return f"SELECT {', '.join(names)} FROM tasks WHERE {condition} ORDER BY {_ORDER_BY} LIMIT :limit"
+        return (
+            f"SELECT {', '.join(names)} FROM tasks WHERE {condition} ORDER BY {', '.join(TASK_SORT_COLUMNS)} "
+            "LIMIT :limit"
+        )
     # On average a row is passed through half of the branches, so it carries only the columns needed for merging.
     branches = _UNION.join(
-        f"SELECT rowid AS place, {_ORDER_BY} FROM tasks WHERE {_READY_CONDITION.format(shard)}" for shard in shards
+        f"SELECT rowid AS place, {', '.join(_SORT_COLUMNS.values())} FROM tasks WHERE {_READY_CONDITION.format(shard)}"
+        for shard in shards
     )
     order = ", ".join(f"merged.{name}" for name in _ORDER_BY.split(", "))
     return (

@@ -40,7 +40,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects import postgresql, sqlite
 
-from warrener.core.ids import RunId, RunKey, TaskRef
+from warrener.core.ids import RunId, RunKey, TaskRef, get_creation_key
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
@@ -55,6 +55,7 @@ from warrener.db.tables import (
     IS_QUEUED,
     IS_TAG,
     attempts,
+    build_creation_key,
     package_chunks,
     packages,
     run_annotations,
@@ -67,23 +68,25 @@ MAX_SEARCHED_RUNS = 5_000
 """The maximum number of runs that one search scans."""
 MAX_SEARCHED_TASKS = 20_000
 """The maximum total number of tasks in the scanned runs when outputs are searched. The first run may exceed it."""
+_CREATED = build_creation_key(runs.c.id)
 
 
 def build_select_candidates(criteria: RunFilter) -> Select[Any]:
     """Return a query for the IDs and task counts of the next runs to scan, newest first."""
     if not criteria.tags:
-        query = select(runs.c.id, runs.c.tasks).order_by(runs.c.id.desc()).limit(MAX_SEARCHED_RUNS)
-        return query if criteria.before is None else query.where(runs.c.id < criteria.before)
+        query = select(runs.c.id, runs.c.tasks).order_by(_CREATED.desc()).limit(MAX_SEARCHED_RUNS)
+        return query if criteria.before is None else query.where(get_creation_key(criteria.before) > _CREATED)
+    created = build_creation_key(run_annotations.c.run)
     tagged = select(run_annotations.c.run).where(run_annotations.c.text == criteria.tags[0], IS_TAG)
     if criteria.before is not None:
-        tagged = tagged.where(run_annotations.c.run < criteria.before)
+        tagged = tagged.where(created < get_creation_key(criteria.before))
     is_single_tag = criteria == RunFilter(tags=criteria.tags[:1], before=criteria.before, limit=criteria.limit)
-    found = (
-        tagged.order_by(run_annotations.c.run.desc())
-        .limit(criteria.limit if is_single_tag else MAX_SEARCHED_RUNS)
-        .subquery()
+    found = tagged.order_by(created.desc()).limit(criteria.limit if is_single_tag else MAX_SEARCHED_RUNS).subquery()
+    return (
+        select(runs.c.id, runs.c.tasks)
+        .join(found, found.c.run == runs.c.id)
+        .order_by(build_creation_key(found.c.run).desc())
     )
-    return select(runs.c.id, runs.c.tasks).join(found, found.c.run == runs.c.id).order_by(runs.c.id.desc())
 
 
 def build_search_conditions(criteria: RunFilter, dialect: str) -> Iterator[ColumnElement[bool]]:
@@ -181,9 +184,9 @@ class SqlRunQueries:
 
     def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
         query = select(*_COLUMNS).where(
-            IS_QUEUED, build_shard_condition(runs.c.shard, to_shard_tuple(shards)), runs.c.id > after
+            IS_QUEUED, build_shard_condition(runs.c.shard, to_shard_tuple(shards)), get_creation_key(after) < _CREATED
         )
-        return self._select(query.order_by(runs.c.id).limit(limit))
+        return self._select(query.order_by(_CREATED).limit(limit))
 
     def is_any_working(self, ids: Collection[RunId]) -> bool:
         is_working = (
@@ -225,14 +228,14 @@ class SqlRunQueries:
     def get_child(self, ref: TaskRef) -> RunRow | None:
         condition = (runs.c.parent == ref.run, runs.c.parent_n == ref.n)
         row = self._connection.execute(
-            select(*_COLUMNS).where(*condition).order_by(runs.c.id.desc()).limit(1)
+            select(*_COLUMNS).where(*condition).order_by(_CREATED.desc()).limit(1)
         ).one_or_none()
         return None if row is None else _to_run_row(row)
 
     def list_active_children(self, run: RunId) -> Sequence[RunId]:
         is_active = runs.c.finished_at.is_(None) | has_pending_command()
         return self._connection.scalars(
-            select(runs.c.id).where(runs.c.parent == run, is_active).order_by(runs.c.id)
+            select(runs.c.id).where(runs.c.parent == run, is_active).order_by(_CREATED)
         ).all()
 
     def list_paused(self, shards: Collection[int]) -> Sequence[RunId]:
@@ -244,12 +247,12 @@ class SqlRunQueries:
         return self._select(
             select(*_COLUMNS)
             .where(runs.c.id >= prefix.ljust(16, "0"), runs.c.id <= prefix.ljust(16, "z"))
-            .order_by(runs.c.id.desc())
+            .order_by(runs.c.id)
             .limit(limit)
         )
 
     def get_latest_top_level(self) -> RunRow | None:
-        rows = self._select(select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(runs.c.id.desc()).limit(1))
+        rows = self._select(select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(_CREATED.desc()).limit(1))
         return rows[0] if rows else None
 
     def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
@@ -267,7 +270,7 @@ class SqlRunQueries:
         query = _build_select_filtered(criteria).join(bound.table, runs.c.id == bound.table.c.text)
         query = query.where(*build_search_conditions(criteria, self._connection.dialect.name))
         # Sort by the bound IDs. To sort by `runs.id`, PostgreSQL would scan all newer runs.
-        query = query.order_by(None).order_by(bound.table.c.text.desc())
+        query = query.order_by(None).order_by(build_creation_key(bound.table.c.text).desc())
         rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((one,) for one in ids))]
         if len(rows) == criteria.limit:
             return rows, rows[-1].id
@@ -294,7 +297,7 @@ class SqlRunQueries:
 
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
     """Return a query for a page of runs, filtered only by the columns of the `runs` table."""
-    query = select(*_COLUMNS).order_by(runs.c.id.desc()).limit(criteria.limit)
+    query = select(*_COLUMNS).order_by(_CREATED.desc()).limit(criteria.limit)
     if criteria.states:
         query = query.where(runs.c.state.in_(criteria.states))
     if criteria.owner is not None:
@@ -302,7 +305,7 @@ def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
     if criteria.workflow is not None:
         query = query.where(runs.c.workflow == criteria.workflow)
     if criteria.before is not None:
-        query = query.where(runs.c.id < criteria.before)
+        query = query.where(get_creation_key(criteria.before) > _CREATED)
     return query
 
 
@@ -340,20 +343,20 @@ def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: b
     found = (
         select(*_COLUMNS)
         .where(IS_ACCEPTED, build_shard_condition(runs.c.shard, shards), *(not_excluded if excludes else ()))
-        .order_by(runs.c.id)  # Matches the index `runs_accepted`.
+        .order_by(_CREATED)  # Matches the index `runs_accepted`.
         .limit(bindparam("limit", type_=Integer()))
         .subquery()
     )
     length = _get_definition_length(dialect)
     short = length <= _LONG_DEFINITION_BYTES
-    before = func.sum(case((short, length), else_=0)).over(order_by=found.c.id, rows=(None, -1))
+    before = func.sum(case((short, length), else_=0)).over(order_by=build_creation_key(found.c.id), rows=(None, -1))
     definition = case((short, workflows.c.definition)).label("definition")
     sized = (
         select(found, definition, func.coalesce(before, 0).label("before"))
         .join(workflows, workflows.c.digest == found.c.digest)
         .subquery()
     )
-    return select(sized).where(sized.c.before < _MAX_DEFINITION_BATCH_BYTES).order_by(sized.c.id)
+    return select(sized).where(sized.c.before < _MAX_DEFINITION_BATCH_BYTES).order_by(build_creation_key(sized.c.id))
 
 
 @lru_cache

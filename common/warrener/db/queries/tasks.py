@@ -52,6 +52,7 @@ from warrener.db.tables import (
     IS_IN_FLIGHT,
     IS_READY,
     attempts,
+    build_creation_key,
     maps,
     needs,
     restore_points,
@@ -303,13 +304,14 @@ class SqlTaskQueries:
         return self._parse_rows(self._connection.execute(query, {"key": encode_scheduling_key(key), "limit": limit}))
 
     def list_ahead_of(self, row: TaskRow, keys: Collection[SchedulingKey], limit: int) -> Sequence[tuple[RunId, str]]:
-        sort_columns = [tasks.c[name] for name in TaskSortKey._fields]
-        is_before = tuple_(*sort_columns) < tuple(getattr(row, name) for name in TaskSortKey._fields)
+        columns = {**tasks.c, "run_creation_key": build_creation_key(tasks.c.run).label("run_creation_key")}
+        sort_columns = [columns[name] for name in TaskSortKey._fields]
+        is_before = tuple_(*sort_columns) < tuple(row.sort_key)
         in_queues, bound = build_in_texts_condition(
             self._connection, tasks.c.scheduling_key, [*map(encode_scheduling_key, keys)]
         )
         is_waiting = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), in_queues
-        some = select(*sort_columns, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
+        some = select(*sort_columns, tasks.c.run, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
         query = select(some.c.run, some.c.name).order_by(*(some.c[name] for name in TaskSortKey._fields))
         return [(run, name) for run, name in self._connection.execute(query, bound)]
 

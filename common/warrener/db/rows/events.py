@@ -14,7 +14,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, get_creation_key
 from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.ordering import Urgency
@@ -330,6 +330,10 @@ class TimedRun(NamedTuple):
     finished_at: datetime | None = None
     is_restarting: bool = False
     """Whether the run has finished, but a retry or rerun has been requested."""
+
+    def get_sort_key(self) -> tuple[datetime, str]:
+        """Return a key that sorts runs by time, and runs with the same time from oldest to newest."""
+        return self.time, get_creation_key(self.run)
 
 
 class KeyedTable(Protocol[R]):

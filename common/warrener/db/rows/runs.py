@@ -261,7 +261,7 @@ class RunQueries(Protocol):
         ...
 
     def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
-        """Return blocked runs that are restarting or have an origin, sorted by ID and starting after the ID `after`."""
+        """Return blocked runs that are restarting or have an origin, oldest first, starting after the run `after`."""
         ...
 
     def is_any_working(self, ids: Collection[RunId]) -> bool:

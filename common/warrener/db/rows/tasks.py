@@ -10,12 +10,12 @@ from typing import Any, Protocol
 
 from pydantic import TypeAdapter
 
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName
+from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskFlag, TaskState, Transition
 from warrener.db.rows.runs import RunExclusion
-from warrener.scheduling.ordering import Urgency
+from warrener.scheduling.ordering import TaskSortKey, Urgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
@@ -114,6 +114,14 @@ class TaskRow:
     def for_each(self) -> Mapping[str, Any]:
         """The `for_each` fields of a map. They are empty for any other task."""
         return self.parse_spec().get("for_each", {}) if self.templated and self.parent is None else {}
+
+    @property
+    def sort_key(self) -> TaskSortKey:
+        """The key by which the task is sorted while it is ready."""
+        assert self.ready_at is not None
+        assert self.queued_at is not None
+        run = get_creation_key(self.run)
+        return TaskSortKey(self.level, self.deadline_at, self.queued_at, self.minus_path_s, self.ready_at, run, self.n)
 
     @property
     def has_failed(self) -> bool:

@@ -20,7 +20,7 @@ from itertools import islice, product
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.field_types import MIN_DATETIME
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, get_creation_key
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import SECOND, format_timestamp
@@ -240,7 +240,9 @@ def _get_run_states(
     """Return the states of members that are runs. A later run with the same logical time replaces a failed one."""
     member_states = {run: (_get_run_state(runs[run]) if run in runs else _PURGED, run) for run in members}
     failed = {
-        item.time.isoformat(): item.run for item in sorted(runs.values()) if _get_run_state(item) in _FAILED_STATES
+        item.time.isoformat(): item.run
+        for item in sorted(runs.values(), key=TimedRun.get_sort_key)
+        if _get_run_state(item) in _FAILED_STATES
     }
     latest = _get_time_states(journal, row, [*failed]) if failed and row is not None and row.deployed.rule else {}
     replaced = {failed[text]: item for text, item in latest.items() if item[0] == _EXPECTED or item[1] is not None}
@@ -308,7 +310,7 @@ def _get_run_rank(run: TimedRun) -> tuple[bool, bool, datetime, str]:
         _get_run_state(run) not in FINAL_RUN_STATES,
         run.state != RunState.CANCELLED,
         run.finished_at or MIN_DATETIME,
-        run.run,
+        get_creation_key(run.run),
     )
 
 

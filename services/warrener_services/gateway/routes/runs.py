@@ -28,7 +28,7 @@ from warrener.api.runs import (
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView, TaskExplanationView
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage
-from warrener.core.ids import RunId, get_run_shard, is_run_id
+from warrener.core.ids import RunId, get_creation_key, get_run_shard, is_run_id
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
@@ -281,7 +281,7 @@ def _list_competing_runs(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
     if run.blocked and run.waits_for == "origin":
         slots = tx.schedules.list_origin_slots([run.origin_schedule])
         holders = {item.run for item in slots if item.origin == run.origin and (item.is_granted or not item.waits_for)}
-        return [*tx.runs.load(sorted(holders - {run.id})[:MAX_PAGE_SIZE]).values()]
+        return [*tx.runs.load(sorted(holders - {run.id}, key=get_creation_key)[:MAX_PAGE_SIZE]).values()]
     return tx.runs.list_by_concurrency_key(run.concurrency, MAX_PAGE_SIZE) if run.concurrency and run.blocked else ()
 
 

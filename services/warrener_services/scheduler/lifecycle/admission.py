@@ -35,7 +35,7 @@ from functools import partial
 from itertools import islice
 from operator import attrgetter
 
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
 from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, NewRunCommand, RunCommand
 from warrener.db.rows.limits import load_limit_maximums
@@ -307,7 +307,9 @@ class OriginSlots:
                 priorities[run.id] = run.queue_priority or 0
                 if run.is_finished and run.id not in granted:
                     del origins[run.id]
-        for run_id, (name, origin) in sorted(origins.items(), key=lambda slot: (-priorities[slot[0]], slot[0])):
+        for run_id, (name, origin) in sorted(
+            origins.items(), key=lambda slot: (-priorities[slot[0]], get_creation_key(slot[0]))
+        ):
             if run_id in granted or waits_for[run_id] is None:
                 self._holders[name, origin].append(run_id)
             elif waits_for[run_id] == "origin":
@@ -460,8 +462,10 @@ class _IdleHolders:
     def __init__(self, tick: Tick, holders: Collection[RunId]) -> None:
         self._tick = tick
         self._produced: dict[str, set[str]] = {}
-        oldest = tick.runs.read_many({*sorted(holders)[:_MAX_HOLDERS_CHECKED]})
-        found = (self._read_awaited(run) for _, run in sorted(oldest.items()) if run.state == RunState.RUNNING)
+        oldest = tick.runs.read_many({*sorted(holders, key=get_creation_key)[:_MAX_HOLDERS_CHECKED]})
+        found = (
+            self._read_awaited(run) for run in sorted(oldest.values(), key=_by_arrival) if run.state == RunState.RUNNING
+        )
         self.idle = [other for other in found if other is not None]
 
     def count(self, run: RunRow) -> int:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, get_creation_key
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState, Transition
@@ -26,10 +26,7 @@ def release_throttled_tasks(tick: Tick, start_task: Callable[[Tick, TaskRow], No
     """Release the held tasks of throttled runs that now have capacity. `start_task` starts sub-workflow tasks."""
     while tick.unthrottled_runs:
         # Release child runs before their parents.
-        freed, tick.unthrottled_runs = (
-            sorted(tick.unthrottled_runs, reverse=True),
-            set(),
-        )
+        freed, tick.unthrottled_runs = sorted(tick.unthrottled_runs, key=get_creation_key, reverse=True), set()
         for run in freed:
             _release_run(tick, run, start_task)
 

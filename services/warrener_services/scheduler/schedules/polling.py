@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from itertools import chain, zip_longest
 from operator import attrgetter
 
+from warrener.core.ids import get_creation_key
 from warrener.core.run_states import RunState
 from warrener.db.rows.commands import NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
@@ -105,7 +106,8 @@ def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
     limit = _RUN_TIMER_BATCH_SIZE + len(tick.state.quarantined_rows)
     upcoming = tick.tx.runs.list_timers(tick.state.epochs, horizon, limit)
     due = sorted(
-        {run for moment, run in upcoming if moment <= tick.now and not tick.state.is_quarantined(run, tick.now)}
+        {run for moment, run in upcoming if moment <= tick.now and not tick.state.is_quarantined(run, tick.now)},
+        key=get_creation_key,
     )
     tick.runs.fetch({*due})
     for run in map(tick.runs.__getitem__, due):

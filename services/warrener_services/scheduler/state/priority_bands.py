@@ -25,14 +25,6 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 
 WINDOW_CAPACITY = 2_000
 
-
-def get_sort_key(row: TaskRow) -> TaskSortKey:
-    """Return the key by which a ready task is sorted."""
-    assert row.ready_at is not None
-    assert row.queued_at is not None
-    return TaskSortKey(row.level, row.deadline_at, row.queued_at, row.minus_path_s, row.ready_at, row.run, row.n)
-
-
 _WindowEntry = tuple[TaskSortKey, int, TaskRow]
 
 
@@ -100,7 +92,7 @@ class ReadyWindow:
         new = {row.ref for row in rows}
         evicted = [row for ref, (_, _, row) in self._rows.items() if ref not in new]
         self._spilled, self._stale = len(rows) >= limit, False
-        self._spill_boundary = get_sort_key(rows[-1]) if self._spilled else None
+        self._spill_boundary = rows[-1].sort_key if self._spilled else None
         self._rows = {row.ref: self._build_entry(row) for row in sorted(rows, key=attrgetter("ready_at"))}
         self._compact()
         return evicted
@@ -136,7 +128,7 @@ class ReadyWindow:
         self._rows.pop(ref, None)
 
     def _build_entry(self, row: TaskRow) -> _WindowEntry:
-        return get_sort_key(row), next(self._numbers), row
+        return row.sort_key, next(self._numbers), row
 
     def _add(self, entry: _WindowEntry) -> None:
         self._rows[entry[2].ref] = entry

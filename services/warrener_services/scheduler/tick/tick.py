@@ -21,7 +21,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
+from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
 from warrener.core.json_utils import Json
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
@@ -316,7 +316,9 @@ class Tick:
             throttle.parent = parent.id
         new = [entry.id for entry in self.runs.new.values() if entry.parent == run.id]
         stored = () if run.id in self.runs.new else self.tx.runs.list_active_children(run.id)
-        for name, inner in sorted(self.runs.read_many({*stored, *new}).items()):
+        for name, inner in sorted(
+            self.runs.read_many({*stored, *new}).items(), key=lambda item: get_creation_key(item[0])
+        ):
             if inner.finished_at is None and inner.groups is not None:
                 self.get_throttle(name).parent = run.id if "" in json.loads(inner.groups) else None
                 throttle.update_lent(name, self.get_throttle(name))

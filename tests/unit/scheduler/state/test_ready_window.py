@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from datetime import UTC, datetime, timedelta
+from operator import attrgetter
 from typing import Any
 
 from hypothesis import given
@@ -15,7 +16,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
-from warrener_services.scheduler.state.priority_bands import ReadyWindow, get_sort_key
+from warrener_services.scheduler.state.priority_bands import ReadyWindow
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 CAPACITY = 4
@@ -122,7 +123,7 @@ def test_window_backed_by_store_behaves_like_sorted_list(steps: list[tuple[Any, 
 
     def refilled() -> None:
         if window.needs_refill:
-            best = sorted(store.values(), key=get_sort_key)[:CAPACITY]
+            best = sorted(store.values(), key=attrgetter("sort_key"))[:CAPACITY]
             before = set(window._rows)
             gone = window.refill(best, CAPACITY)
             assert {row.ref for row in gone} == before - {row.ref for row in best}
@@ -141,7 +142,7 @@ def test_window_backed_by_store_behaves_like_sorted_list(steps: list[tuple[Any, 
                 pushed(row)
             case "pop" | "put back":
                 popped = pop(window)
-                first = min(rows, key=get_sort_key, default=None)
+                first = min(rows, key=attrgetter("sort_key"), default=None)
                 assert popped is first
                 if popped is not None and what == "pop":
                     del store[popped.ref]

@@ -1,0 +1,37 @@
+"""Tests that queries which sort by a run's creation key use their index.
+
+A database uses an expression index only if the query repeats the expression exactly. Otherwise the query still
+returns the right rows, but reads the whole table.
+"""
+
+from __future__ import annotations
+
+import pytest
+from sqlalchemy import Connection
+
+from tests.support.databases import POSTGRESQL, RUN
+from warrener.db.base import Store
+from warrener.db.queries.runs import _build_select_accepted, _build_select_filtered, build_select_candidates
+from warrener.db.rows.runs import RunFilter
+
+
+@pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
+async def test_runs_are_read_in_creation_order_from_an_index(store: Store) -> None:
+    def check(connection: Connection) -> None:
+        is_sqlite = connection.dialect.name == "sqlite"
+        if not is_sqlite:  # The tables are empty, so PostgreSQL would otherwise prefer to scan and sort them.
+            connection.exec_driver_sql("SET LOCAL enable_seqscan = off")
+            connection.exec_driver_sql("SET LOCAL enable_sort = off")
+        queries = {
+            "runs_created": _build_select_filtered(RunFilter(before=RUN)),
+            "run_annotations_tag": build_select_candidates(RunFilter(tags=("nightly",), before=RUN)),
+            "runs_accepted": _build_select_accepted(connection.dialect.name, (1, 2)).params(limit=5),
+        }
+        for index, query in queries.items():
+            sql = query.compile(connection, compile_kwargs={"literal_binds": True})
+            rows = connection.exec_driver_sql(f"EXPLAIN {'QUERY PLAN' if is_sqlite else ''} {sql}")
+            plan = "\n".join(row[-1] for row in rows)
+            assert index in plan
+            assert index == "runs_accepted" or ("<expr><?" if is_sqlite else "< '") in plan
+
+    await store._run(check, "transact")
