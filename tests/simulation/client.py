@@ -32,7 +32,7 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
-from warrener.db.rows.host_restrictions import DrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import WakeupMessage
 from warrener.messages.signing import SIGNATURE_HEADER, SubmitKey
@@ -237,12 +237,10 @@ class SimClient:
         await producers.send_events(self._gateway, self._rng)
 
     async def drain(self, worker: str) -> None:
-        await self._write(
-            lambda tx: tx.host_restrictions.set_drain(DrainRow("worker", worker, "somebody", "", self._now()))
-        )
+        await self._write(lambda tx: tx.suspensions.set(SuspensionRow("worker", worker, "somebody", "", self._now())))
 
     async def undrain(self, worker: str) -> None:
-        await self._write(lambda tx: tx.host_restrictions.delete_drain("worker", worker))
+        await self._write(lambda tx: tx.suspensions.delete("worker", worker))
 
     async def _write(self, work: Callable[[Transaction], Any]) -> Any:
         while True:

@@ -28,8 +28,8 @@ from warrener.core.kinds import TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunFilter, RunRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.sqlite import InlineSqliteDriver, enable_explicit_transactions
 from warrener.db.store import SqlStore
@@ -439,7 +439,7 @@ class SchedulerHarness:
             self.deliver(worker.heartbeat())
 
     def drain(self, what: Literal["worker", "host", "target"], name: str, reason: str = "") -> None:
-        self.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow(what, name, "anna", reason, self.now)))
+        self.transact(lambda tx: tx.suspensions.set(SuspensionRow(what, name, "anna", reason, self.now)))
 
     # ── Inspecting the store ─────────────────────────────────────────────────────────────────────────────────
 

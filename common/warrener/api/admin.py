@@ -1,4 +1,4 @@
-"""REST models for administration: workers, hosts, settings, drains, limits, the scheduling policy and run plans."""
+"""REST models for administration: workers, hosts, settings, suspensions, limits, scheduling and run plans."""
 
 from __future__ import annotations
 
@@ -19,6 +19,18 @@ class WorkerTagView(ResponseModel):
     free: Int64
     slots: Int64
     load: CpuLoad | None = None
+
+
+class SuspensionView(ResponseModel):
+    """An operator's drain of workers or pause of tasks."""
+
+    scope: LongString
+    name: LongString
+    by: LongString
+    reason: LongString = ""
+    at: UtcDatetime
+    begins_at: UtcDatetime | None = None
+    ends_at: UtcDatetime | None = None
 
 
 class WorkerView(ResponseModel):
@@ -62,6 +74,7 @@ class WorkerView(ResponseModel):
     standby_hosts: list[LongString] = Field(
         default=[], max_length=MAX_RESPONSE_ITEMS, description="The hosts of standby workers with the same name."
     )
+    suspension: SuspensionView | None = Field(default=None, description="The active suspension of the worker, if any.")
     note: LongString = Field(
         default="", description="Why the worker receives less work than it could take, or none at all."
     )
@@ -127,19 +140,7 @@ class MemberView(ResponseModel):
     """Whether the member is not a host, but a temporary agent that queries the pool for `warrener admin discover`."""
 
 
-class DrainView(ResponseModel):
-    """An operator's drain of workers or pause of tasks."""
-
-    scope: LongString
-    begins_at: UtcDatetime | None = None
-    ends_at: UtcDatetime | None = None
-    name: LongString
-    by: LongString
-    reason: LongString = ""
-    at: UtcDatetime
-
-
-class DrainRequest(RequestModel):
+class SuspensionRequest(RequestModel):
     """A request to drain workers or to pause tasks."""
 
     begins_at: UtcDatetime | None = Field(default=None, description="The start time. The default is now.")
@@ -294,7 +295,7 @@ class SchedulingPolicyView(AdminFileView):
     """A version of the scheduling file, with the largest fair shares and all pauses and drains."""
 
     shares: list[FairShareView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    paused: list[DrainView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    paused: list[SuspensionView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     broken_reserves: list[LongString] = Field(
         default=[],
         max_length=MAX_RESPONSE_ITEMS,

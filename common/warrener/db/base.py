@@ -39,6 +39,7 @@ from warrener.db.rows.retention import RetentionQueries
 from warrener.db.rows.runs import CodePackageQueries, RunQueries
 from warrener.db.rows.schedules import OccurrenceQueries, ScheduleQueries
 from warrener.db.rows.shards import SchedulerQueries, ShardQueries
+from warrener.db.rows.suspensions import SuspensionQueries
 from warrener.db.rows.tasks import RunTimeQueries, TaskQueries
 from warrener.db.rows.workers import WorkerQueries
 
@@ -67,6 +68,7 @@ class Transaction(Protocol):
     notifications: NotificationQueries
     email_addresses: EmailAddressQueries
     overdue: OverdueQueries
+    suspensions: SuspensionQueries
     host_restrictions: HostRestrictionQueries
     limits: LimitQueries
     schedules: ScheduleQueries

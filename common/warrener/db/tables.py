@@ -498,11 +498,10 @@ run_times = Table(
     Index("run_times_at", "at"),
 )
 
-drains = Table(
-    "drains",
+suspensions = Table(
+    "suspensions",
     metadata,
-    # The scope: worker, host, target or site, or for a pause, class, owner and so on.
-    Column("scope", Text, nullable=False),
+    Column("scope", Text, nullable=False),  # A `SuspensionScope`.
     Column("name", Text, nullable=False),
     Column("begins_at", Timestamp),
     Column("ends_at", Timestamp),

@@ -26,6 +26,7 @@ from warrener.db.queries.retention import SqlRetentionQueries
 from warrener.db.queries.runs import SqlCodePackageQueries, SqlRunQueries
 from warrener.db.queries.schedules import SqlOccurrenceQueries, SqlScheduleQueries
 from warrener.db.queries.shards import SqlSchedulerQueries, SqlShardQueries
+from warrener.db.queries.suspensions import SqlSuspensionQueries
 from warrener.db.queries.tasks import SqlRunTimeQueries, SqlTaskQueries
 from warrener.db.queries.workers import SqlWorkerQueries
 from warrener.db.rows.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
@@ -40,6 +41,7 @@ from warrener.db.rows.retention import RetentionQueries
 from warrener.db.rows.runs import CodePackageQueries, RunQueries
 from warrener.db.rows.schedules import OccurrenceQueries, ScheduleQueries
 from warrener.db.rows.shards import SchedulerQueries, ShardQueries
+from warrener.db.rows.suspensions import SuspensionQueries
 from warrener.db.rows.tasks import RunTimeQueries, TaskQueries
 from warrener.db.rows.workers import WorkerQueries
 from warrener.db.tables import scheduling, targets
@@ -69,6 +71,7 @@ class SqlTransaction:
         self.notifications: NotificationQueries = SqlNotificationQueries(connection)
         self.email_addresses: EmailAddressQueries = SqlEmailAddressQueries(connection)
         self.overdue: OverdueQueries = SqlOverdueQueries(connection)
+        self.suspensions: SuspensionQueries = SqlSuspensionQueries(connection)
         self.host_restrictions: HostRestrictionQueries = SqlHostRestrictionQueries(connection)
         self.limits: LimitQueries = SqlLimitQueries(connection)
         self.schedules: ScheduleQueries = SqlScheduleQueries(connection)

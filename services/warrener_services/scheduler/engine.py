@@ -147,7 +147,7 @@ class SchedulerEngine:
         refresh_scheduling_policy(self.state, tx)
         declare_allocations(tx, self.state.peers.name, epochs, self.state.limits)
         self.state.limits.is_declared = True
-        self.state.fleet.restrictions.load_drains(tx.host_restrictions.list_drains(), now)
+        self.state.fleet.restrictions.set_suspensions(tx.suspensions.load(now), now)
         self._clamp_due_times(tx, now)
         self._quarantine_unreadable(tx, now)
         self.state.lost_queues.recheck_all()

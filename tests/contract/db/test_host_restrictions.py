@@ -6,20 +6,21 @@ from tests.support.databases import DAY, NOW, RUN, insert_tasks, make_task_row
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, WorkerChanges
-from warrener.db.rows.host_restrictions import DrainRow, WorkerCrashRow
+from warrener.db.rows.host_restrictions import WorkerCrashRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 
 async def test_drains_are_stored_until_deleted(store: Store) -> None:
-    first = DrainRow("worker", "w", "anna", "new disk", NOW)
-    again = DrainRow("worker", "w", "ben", "", NOW + DAY)
-    host = DrainRow("host", "w", "anna", "", NOW)
+    first = SuspensionRow("worker", "w", "anna", "new disk", NOW)
+    again = SuspensionRow("worker", "w", "ben", "", NOW + DAY)
+    host = SuspensionRow("host", "w", "anna", "", NOW)
     for drain in (first, host, again):
-        await store.transact(lambda tx, drain=drain: tx.host_restrictions.set_drain(drain))  # type: ignore[misc]
-    assert await store.read(lambda tx: tx.host_restrictions.list_drains()) == [host, again]
-    assert await store.transact(lambda tx: tx.host_restrictions.delete_drain("worker", "w"))
-    assert not await store.transact(lambda tx: tx.host_restrictions.delete_drain("worker", "w"))
-    assert await store.read(lambda tx: tx.host_restrictions.list_drains()) == [host]
+        await store.transact(lambda tx, drain=drain: tx.suspensions.set(drain))  # type: ignore[misc]
+    assert await store.read(lambda tx: tx.suspensions.list_all()) == [host, again]
+    assert await store.transact(lambda tx: tx.suspensions.delete("worker", "w"))
+    assert not await store.transact(lambda tx: tx.suspensions.delete("worker", "w"))
+    assert await store.read(lambda tx: tx.suspensions.list_all()) == [host]
 
 
 async def test_quarantine_replaces_previous_one(store: Store) -> None:

@@ -16,8 +16,8 @@ from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges
 from warrener.db.rows.diagnostics import StaleReportRow
-from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunFilter
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.store import open_store
 
 
@@ -170,7 +170,7 @@ async def test_timestamp_that_cannot_be_read_back_is_rejected_on_write(store: St
     with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row(logical_time=moment)]))))
     with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
-        await store.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow("host", "h", "me", "", moment)))
+        await store.transact(lambda tx: tx.suspensions.set(SuspensionRow("host", "h", "me", "", moment)))
 
 
 @pytest.mark.parametrize(("stored", "read"), [(-(2**62), MIN_DATETIME), (2**62, MAX_DATETIME)])

@@ -177,9 +177,15 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     assert len(set(names)) == len(names)
     methods = {name for name in dir(AsyncClient) if name[0] != "_"}
     without_client_method = {
-        "download_chunk", "get_schema", "ingest_raw", "list_drains", "poll_results", "receive_webhook", "stream_events",
+        "download_chunk",
+        "get_schema",
+        "ingest_raw",
+        "list_suspensions",
+        "poll_results",
+        "receive_webhook",
+        "stream_events",
         "upload_chunk",
-    }  # fmt: skip
+    }
     assert set(names) - methods == without_client_method
     assert [path for path in described["paths"] if not path.startswith("/api/v1/")] == ["/health"]
     statuses = {"400", "401", "404", "408", "409", "413", "415", "422", "429", "503"}

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 from warrener.api.admin import (
     AdminFileView,
     ConfigValueView,
-    DrainView,
     GatewayHealthView,
     HoldView,
     LimitDetailView,
@@ -24,6 +23,7 @@ from warrener.api.admin import (
     PlanView,
     PoolView,
     SchedulingPolicyView,
+    SuspensionView,
     TargetsView,
     WorkerView,
 )
@@ -76,7 +76,7 @@ class AdminApi(Endpoints):
         """
         return await self._put(TargetsView, "/targets", {"file": dict(file), "after": after, "by": self._owner})
 
-    async def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> DrainView:
+    async def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> SuspensionView:
         """Stop sending new jobs to a target.
 
         Args:
@@ -87,15 +87,15 @@ class AdminApi(Endpoints):
         Raises:
             NotFoundError: If there is no such target. The message suggests the most similar name.
         """
-        return await self._drain("target", name, reason, by)
+        return await self._suspend("target", name, reason, by)
 
-    async def resume_target(self, name: str) -> DrainView:
+    async def resume_target(self, name: str) -> SuspensionView:
         """Resume sending jobs to a paused target.
 
         Raises:
             NotFoundError: If no target with this name is paused.
         """
-        return await self._delete(DrainView, build_path("drains", "target", name))
+        return await self._delete(SuspensionView, build_path("suspensions", "target", name))
 
     async def list_members(self) -> list[MemberView]:
         """List the members of the gossip pool that the gateway knows about."""
@@ -114,7 +114,7 @@ class AdminApi(Endpoints):
         by: str | None = None,
         begins_at: datetime | None = None,
         ends_at: datetime | None = None,
-    ) -> DrainView:
+    ) -> SuspensionView:
         """Stop sending new work to a worker, or to all workers on a host. Running attempts continue.
 
         Args:
@@ -128,15 +128,15 @@ class AdminApi(Endpoints):
         Raises:
             NotFoundError: If there is no such worker or host. The message suggests the most similar name.
         """
-        return await self._drain("host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at)
+        return await self._suspend("host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at)
 
-    async def undrain(self, name: str, *, host: bool = False) -> DrainView:
+    async def undrain(self, name: str, *, host: bool = False) -> SuspensionView:
         """End the drain of a worker or, if `host` is true, of a host.
 
         Raises:
             NotFoundError: If there is no such drain.
         """
-        return await self._delete(DrainView, build_path("drains", "host" if host else "worker", name))
+        return await self._delete(SuspensionView, build_path("suspensions", "host" if host else "worker", name))
 
     async def list_limits(self) -> list[LimitView]:
         """List the named limits on the amount of work that may run concurrently."""
@@ -233,7 +233,7 @@ class AdminApi(Endpoints):
         body = {"file": dict(file), "after": after, "by": self._owner}
         return await self._put(AdminFileView, "/scheduling-policy", body)
 
-    async def pause_all(self, scope: str, name: str, *, reason: str = "") -> DrainView:
+    async def pause_all(self, scope: str, name: str, *, reason: str = "") -> SuspensionView:
         """Stop starting new tasks in a scope.
 
         Args:
@@ -244,15 +244,15 @@ class AdminApi(Endpoints):
         Raises:
             NotFoundError: If there is no such object.
         """
-        return await self._drain(scope, name, reason, None)
+        return await self._suspend(scope, name, reason, None)
 
-    async def resume_all(self, scope: str, name: str) -> DrainView:
+    async def resume_all(self, scope: str, name: str) -> SuspensionView:
         """End a pause that `pause_all` started.
 
         Raises:
             NotFoundError: If there is no such pause.
         """
-        return await self._delete(DrainView, build_path("drains", scope, name))
+        return await self._delete(SuspensionView, build_path("suspensions", scope, name))
 
     async def plan(
         self,
@@ -370,7 +370,9 @@ class AdminApi(Endpoints):
         """
         return await self._delete(MailboxView, build_path("email-addresses", owner))
 
-    async def _drain(self, scope: str, name: str, reason: str, by: str | None, **times: datetime | None) -> DrainView:
+    async def _suspend(
+        self, scope: str, name: str, reason: str, by: str | None, **times: datetime | None
+    ) -> SuspensionView:
         given = {field: time.isoformat() for field, time in times.items() if time is not None}
         body = {"by": by or self._owner, "reason": reason, **given}
-        return await self._put(DrainView, build_path("drains", scope, name), body)
+        return await self._put(SuspensionView, build_path("suspensions", scope, name), body)

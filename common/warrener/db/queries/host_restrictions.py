@@ -1,20 +1,18 @@
-"""SQL queries for drains, host quarantines, and the worker crashes that tasks are suspected of causing."""
+"""SQL queries for host quarantines, and for the worker crashes that tasks are suspected of causing."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import asdict
 
-from sqlalchemy import Connection, delete, insert, select
+from sqlalchemy import Connection, select
 
-from warrener.db.rows.host_restrictions import DrainRow, WorkerCrashRow
-from warrener.db.tables import drains, quarantines, tasks, worker_crashes
+from warrener.db.rows.host_restrictions import WorkerCrashRow
+from warrener.db.tables import quarantines, tasks, worker_crashes
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 _CRASH_COLUMNS = ("run", "n", "attempt", "shard", "worker", "instance_id", "at")
-# Schedulers poll with these queries, so they are built once.
-_DRAINS = select(drains).order_by(drains.c.scope, drains.c.name)
-_PENALTIES = select(quarantines).order_by(quarantines.c.host)
+# Schedulers poll with this query, so it is built once.
+_SELECT_QUARANTINES = select(quarantines).order_by(quarantines.c.host)
 
 
 class SqlHostRestrictionQueries:
@@ -23,20 +21,8 @@ class SqlHostRestrictionQueries:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def list_drains(self) -> Sequence[DrainRow]:
-        rows = self._connection.execute(_DRAINS)
-        return [DrainRow(**row) for row in rows.mappings()]
-
-    def set_drain(self, drain: DrainRow) -> None:
-        self.delete_drain(drain.scope, drain.name)
-        self._connection.execute(insert(drains), asdict(drain))
-
-    def delete_drain(self, scope: str, name: str) -> bool:
-        statement = delete(drains).where(drains.c.scope == scope, drains.c.name == name)
-        return bool(self._connection.execute(statement).rowcount)
-
     def list_quarantines(self) -> Sequence[HostQuarantine]:
-        rows = self._connection.execute(_PENALTIES)
+        rows = self._connection.execute(_SELECT_QUARANTINES)
         return [
             HostQuarantine(row.host, row.failure_count, row.quarantine_count, row.until, row.reason, row.at)
             for row in rows

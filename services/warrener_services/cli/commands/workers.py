@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from warrener.api.admin import MemberView, WorkerView
     from warrener.client.sync_client import Client
 if TYPE_CHECKING:
-    from warrener.api.admin import DrainView, WorkerView
+    from warrener.api.admin import SuspensionView, WorkerView
     from warrener.client.sync_client import Client
 
 
@@ -390,7 +390,7 @@ def parse_next_time(text: str, after: datetime, option: str) -> datetime:
         ) from None
 
 
-def format_drain_period(drain: DrainView) -> str:
+def format_drain_period(drain: SuspensionView) -> str:
     """Format a drain's start and end times as a phrase to append to a sentence."""
     times = (("from", drain.begins_at), ("until", drain.ends_at))
     return "".join(f" {label} {at.astimezone():%Y-%m-%d %H:%M %Z}" for label, at in times if at is not None)

@@ -18,8 +18,8 @@ from warrener.core.ids import TaskRef, WorkerName
 from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.db.base import Transaction
-from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunRow
+from warrener.db.rows.suspensions import SuspensionKey, Suspensions, list_worker_suspension_keys
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import compute_decay, get_share_weight
@@ -41,7 +41,7 @@ from warrener.workflow.worker_matching import (
     explain_no_match,
 )
 from warrener_services.gateway.formatting import format_list, format_since, format_time
-from warrener_services.gateway.queries.workers import PLANNED_DRAIN_NOTE, build_placement_nodes, build_worker_views
+from warrener_services.gateway.queries.workers import build_placement_nodes, build_worker_views, describe_planned_drain
 
 _MAX_COUNTED_AHEAD = 1_000
 _MAX_DURATION_ROWS = 5_000
@@ -104,12 +104,12 @@ class PlacementExplainer:
             name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
         }
 
-    def describe_pause(self, names: Iterable[tuple[str, str]]) -> str | None:
+    def describe_pause(self, keys: Iterable[SuspensionKey]) -> str | None:
         """Describe the first of a task's (scope, name) pairs that is paused. Return `None` if none is paused."""
-        pause = next((self._pauses[name] for name in names if name in self._pauses), None)
+        pause = self._suspensions.find_active(keys)
         if pause is None:
             return None
-        by = f"by {pause.by} since {format_since(pause.at, self.now)}" + (f": {pause.reason}" if pause.reason else "")
+        by = pause.format_origin(f" since {format_since(pause.at, self.now)}")
         return (
             f"its {pause.scope} {pause.name} has been paused {by}; "
             f"resume it with `warrener runs resume {pause.scope}={pause.name}`"
@@ -292,8 +292,12 @@ class PlacementExplainer:
         for name, reserve in self.policy.reserves.get(task.task_queue, {}).items():
             if name != policy.task_class and not reserve.lend:
                 yield f"class {name} has reserved {reserve.slots[task.task_queue]} of the slots at each site"
-        notes = {place.worker: self.by_name[place.worker].note for place in places}
-        if closing := [f"{name} has {note}" for name, note in notes.items() if note.startswith(PLANNED_DRAIN_NOTE)]:
+        if closing := [
+            f"{worker.name} has {describe_planned_drain(drain, self.now)}"
+            for worker in self._worker_rows
+            if task.task_queue in worker.task_queues
+            and (drain := self._suspensions.find_planned(list_worker_suspension_keys(worker))) is not None
+        ]:
             yield f"{format_list(closing)}, so tasks that would still be running by then do not start there"
         if policy.spread is not None and policy.spread.max:
             yield f"`spread` limits its run's active tasks to {policy.spread.max} per {policy.spread.by}"
@@ -339,12 +343,8 @@ class PlacementExplainer:
         return self.tx.tasks.list_ready_queues([row.shard for row in self.tx.shards.list_all()])
 
     @cached_property
-    def _pauses(self) -> dict[tuple[str, str], DrainRow]:
-        return {
-            (drain.scope, drain.name): drain
-            for drain in self.tx.host_restrictions.list_drains()
-            if drain.is_active(self.now)
-        }
+    def _suspensions(self) -> Suspensions:
+        return self.tx.suspensions.load(self.now)
 
     @cached_property
     def _shares(self) -> dict[tuple[str, str], FairShareView]:

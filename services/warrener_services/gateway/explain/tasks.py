@@ -37,7 +37,6 @@ from warrener_services.gateway.formatting import (
     format_time,
 )
 from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits
-from warrener_services.gateway.queries.workers import TARGET_PAUSED_NOTE
 
 
 def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
@@ -204,7 +203,9 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
 ) -> str:
     eligible = [worker for worker in workers if _can_serve_queue(worker, task.task_queue)]
     alive = [worker for worker in eligible if worker.state == "up"]
-    paused = next((worker.note for worker in eligible if worker.note.startswith(TARGET_PAUSED_NOTE)), None)
+    paused = next(
+        (worker.note for worker in eligible if worker.suspension and worker.suspension.scope == "target"), None
+    )
     if paused is not None:
         resume = f"resume it with `warrener admin targets resume {get_queue_target(task.task_queue)}`"
         return f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."

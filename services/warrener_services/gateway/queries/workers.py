@@ -1,16 +1,15 @@
-"""Build the views of workers from their rows, and from the drains and quarantines that apply to them."""
+"""Build the views of workers from their rows, and from the suspensions and quarantines that apply to them."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import datetime
 
-from warrener.api.admin import DrainView, WorkerView
-from warrener.core.kinds import TaskKind
-from warrener.core.task_queues import TaskQueue, get_kind_queues
+from warrener.api.admin import SuspensionView, WorkerView
+from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
-from warrener.db.rows.host_restrictions import DrainRow, list_worker_drain_keys
+from warrener.db.rows.suspensions import SuspensionRow, Suspensions, list_worker_suspension_keys
 from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, get_worker_resources
 from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
@@ -18,23 +17,12 @@ from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
 from warrener.workflow.worker_matching import get_worker_attributes
 from warrener_services.gateway.formatting import format_time
 
-TARGET_PAUSED_NOTE = "its target was paused"
-PLANNED_DRAIN_NOTE = "a drain scheduled from"
-_DRAIN_NOTES = {
-    "worker": "drained",
-    "host": "its host was drained",
-    "target": TARGET_PAUSED_NOTE,
-    "site": "its site was paused",
-}
-
 
 def build_worker_views(tx: Transaction, workers: Sequence[WorkerRow], now: datetime) -> list[WorkerView]:
     """Return the views of workers. A worker that gets less work than it could take has a note with the reason."""
-    drains: dict[tuple[str, str], DrainRow] = {
-        (drain.scope, drain.name): drain for drain in tx.host_restrictions.list_drains()
-    }
+    suspensions = tx.suspensions.load(now)
     quarantines = {item.host: item for item in tx.host_restrictions.list_quarantines() if not item.is_expired(now)}
-    views = [_apply_restrictions(_build_view(worker, now), drains, quarantines, now) for worker in workers]
+    views = [_build_restricted_view(worker, suspensions, quarantines.get(worker.host), now) for worker in workers]
     if any(view.state == "silent" for view in views) and not _is_table_maintained(tx, now):
         note = "no scheduler is recording heartbeats, so it may still be running"
         return [view.model_copy(update={"note": note}) if view.state == "silent" else view for view in views]
@@ -95,49 +83,29 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
     return nodes
 
 
-def build_drain_view(drain: DrainRow) -> DrainView:
-    """Build the API view of a drain or pause."""
-    return DrainView(**asdict(drain))
+def build_suspension_view(suspension: SuspensionRow) -> SuspensionView:
+    """Build the API view of a suspension."""
+    return SuspensionView(**asdict(suspension))
 
 
-def list_open_drains(tx: Transaction, now: datetime) -> list[DrainRow]:
-    """Return the drains and pauses that are active or scheduled."""
-    return [item for item in tx.host_restrictions.list_drains() if item.is_active(now) or item.is_planned(now)]
+def describe_planned_drain(drain: SuspensionRow, now: datetime) -> str:
+    """Describe when a planned suspension of workers begins and ends."""
+    return f"a drain scheduled from {format_time(drain.begins_at or drain.at, now)}{_format_drain_end(drain, now)}"
 
 
-def list_drain_scopes(worker: WorkerView | WorkerRow) -> list[tuple[str, str]]:
-    """Return the (scope, name) pairs under which a worker can be drained."""
-    return list_worker_drain_keys(
-        worker.name, worker.host, worker.site, get_kind_queues(TaskKind(worker.kind), worker.apps)
-    )
-
-
-def _apply_restrictions(
-    worker: WorkerView,
-    drains: Mapping[tuple[str, str], DrainRow],
-    quarantines: Mapping[str, HostQuarantine],
-    now: datetime,
+def _build_restricted_view(
+    row: WorkerRow, suspensions: Suspensions, quarantine: HostQuarantine | None, now: datetime
 ) -> WorkerView:
-    matching = [drains[item] for item in list_drain_scopes(worker) if item in drains]
-    drain = next((item for item in matching if item.is_active(now)), None)
-    if drain is not None:
+    worker, keys = _build_view(row, now), list_worker_suspension_keys(row)
+    if (drain := suspensions.find_active(keys)) is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state
-        label = _DRAIN_NOTES[drain.scope]
-        reason = f": {drain.reason}" if drain.reason else ""
-        return worker.model_copy(
-            update={"state": state, "note": f"{label} by {drain.by}{_format_drain_end(drain, now)}{reason}"}
-        )
-    quarantine = quarantines.get(worker.host)
+        note = drain.format_worker_note(_format_drain_end(drain, now))
+        return worker.model_copy(update={"state": state, "note": note, "suspension": build_suspension_view(drain)})
     if quarantine is not None and worker.state == "up":
         return _apply_quarantine(worker, quarantine, now)
-    for item in matching:
-        if item.begins_at is not None and item.is_planned(now):
-            return worker.model_copy(
-                update={
-                    "note": f"{PLANNED_DRAIN_NOTE} {format_time(item.begins_at, now)}{_format_drain_end(item, now)}"
-                }
-            )
+    if (drain := suspensions.find_planned(keys)) is not None:
+        return worker.model_copy(update={"note": describe_planned_drain(drain, now)})
     if worker.withheld:
         withheld = "1 slot" if worker.withheld == 1 else f"{worker.withheld} slots"
         return worker.model_copy(
@@ -163,5 +131,5 @@ def _apply_quarantine(worker: WorkerView, quarantine: HostQuarantine, now: datet
     return worker.model_copy(update={"note": f"{capacity} after failures: {quarantine.reason}"})
 
 
-def _format_drain_end(drain: DrainRow, now: datetime) -> str:
+def _format_drain_end(drain: SuspensionRow, now: datetime) -> str:
     return "" if drain.ends_at is None else f" until {format_time(drain.ends_at, now)}"

@@ -27,7 +27,7 @@ from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.plans import build_plan_view
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.queries.workers import build_drain_view, list_open_drains
+from warrener_services.gateway.queries.workers import build_suspension_view
 from warrener_services.gateway.routes.admin_files import add_file_version, get_file_view_fields
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 
@@ -44,7 +44,7 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     def read(tx: Transaction) -> SchedulingPolicyView:
         shares, paused = (
             list_fair_share_views(tx, policy, now)[:MAX_PAGE_SIZE],
-            build_views(list_open_drains(tx, now), build_drain_view),
+            build_views(tx.suspensions.load(now).list_all(), build_suspension_view),
         )
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
         broken = sorted({row.alert.subject for row in alerts if row.resolved_at is None})

@@ -6,7 +6,6 @@ from fastapi import APIRouter
 
 from warrener.api.admin import ApplyFileRequest, TargetsView
 from warrener.workflow.targets_config import parse_targets_config
-from warrener_services.gateway.queries.workers import list_open_drains
 from warrener_services.gateway.routes.admin_files import add_file_version, get_file_view_fields
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
@@ -16,12 +15,9 @@ router = APIRouter(prefix="/targets", tags=["targets"])
 @router.get("", summary="Get the targets file")
 async def get_targets(gateway: GatewayDep) -> TargetsView:
     """Return the current targets file. Its version is 0 if no file has been applied yet."""
-    row, drains = await gateway.read(lambda tx: (tx.targets.get_latest(), list_open_drains(tx, gateway.clock.now())))
-    paused = {
-        drain.name: f"by {drain.by}" + (f": {drain.reason}" if drain.reason else "")
-        for drain in drains
-        if drain.scope == "target"
-    }
+    now = gateway.clock.now()
+    row, suspensions = await gateway.read(lambda tx: (tx.targets.get_latest(), tx.suspensions.load(now).list_all()))
+    paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
     return TargetsView(**get_file_view_fields(row), paused=paused)
 
 

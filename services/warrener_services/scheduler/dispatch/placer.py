@@ -119,7 +119,10 @@ class TaskPlacer:
             return False
         if self._state.fleet.dedications and (get_dedication_keys(self._state, row) or self._only_dedicated_are_free()):
             return False
-        if self._state.fleet.restrictions.planned and self._estimate_duration_s(seconds) >= self._drains_in_s:
+        if (
+            self._state.fleet.restrictions.suspensions.planned
+            and self._estimate_duration_s(seconds) >= self._drains_in_s
+        ):
             return False
         if len(self._workers) == 1:
             return True
@@ -274,7 +277,11 @@ class TaskPlacer:
         state, found = self._state, tuple(iter_affinity_costs(self._tick, row))
         if self._by_site and not is_owed:
             found += tuple(self._budget.iter_reserved_exclusions(row.slots))
-        duration_s = self._estimate_duration_s(seconds) if state.fleet.restrictions.planned or self._has_speeds else 0.0
+        duration_s = (
+            self._estimate_duration_s(seconds)
+            if state.fleet.restrictions.suspensions.planned or self._has_speeds
+            else 0.0
+        )
         is_reserved = state.peers.others or state.queue_loads[self._task_queue].reservations
         max_duration_s = 0.0 if is_owed else get_backfill_duration_s(state.history, row) if is_reserved else math.inf
         return PlacementCandidate(*base[:5], self._get_cached_inputs(row), duration_s, max_duration_s, found)

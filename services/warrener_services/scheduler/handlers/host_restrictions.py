@@ -46,7 +46,7 @@ def poll_host_restrictions(tick: Tick) -> None:
     ):
         return
     restrictions.polled_at, restrictions.is_stale = tick.now, False
-    restrictions.load_drains(tick.tx.host_restrictions.list_drains(), tick.now)
+    restrictions.set_suspensions(tick.tx.suspensions.load(tick.now), tick.now)
     restrictions.quarantines = _merge_pending_quarantines(
         tick, {entry.host: entry for entry in tick.tx.host_restrictions.list_quarantines()}
     )

@@ -257,7 +257,7 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
         ("worker", name),
         ("host", host),
         ("site", parse_site_name(site)),
-    } & tick.state.fleet.restrictions.drains.keys()
+    } & tick.state.fleet.restrictions.suspensions.active.keys()
     if tick.state.fleet.get_left_at(name) is not None or drained:
         return
     if worker is not None and tick.state.fleet.is_returning(worker, tick.now):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from warrener.api.admin import WorkerView
+from warrener.api.admin import SuspensionView, WorkerView
 from warrener.core.ids import RunId, WorkerName
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskFlag, TaskState
@@ -268,7 +268,10 @@ def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> Non
 
 def test_task_with_paused_target_suggests_resume_command() -> None:
     row = task(state=TaskState.READY, ready_at=NOW, scheduling_key=SchedulingKey("job.hpc"))
-    paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
+    suspension = SuspensionView(scope="target", name="hpc", by="ada", reason="new disks", at=NOW)
+    paused = worker(
+        state="drained", apps=["hpc"], suspension=suspension, note="its target was paused by ada: new disks"
+    )
     description = "its target was paused by ada: new disks; resume it with `warrener admin targets resume hpc`"
     assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."
 

@@ -70,7 +70,7 @@ def test_owner_accumulates_no_credit_while_idle_or_paused(was_paused: bool) -> N
     cluster.add_worker("a", 8)
     cluster.run_for(20)
     assert slot_seconds(cluster) == {"ada": 1}
-    cluster.first_scheduler.transact(lambda tx: tx.host_restrictions.delete_drain("owner", "bob"))
+    cluster.first_scheduler.transact(lambda tx: tx.suspensions.delete("owner", "bob"))
     cluster.run_for(1)
     cluster.submit(sleep_jobs(100, 1, expected_duration=1), "bob")
     since_s = cluster.now_s + 1
@@ -191,7 +191,7 @@ def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None
     cluster.add_worker("a", 300)
     cluster.run_for(30)
     assert [one.dispatch.run for one in cluster.starts] == [other]
-    cluster.first_scheduler.transact(lambda tx: tx.host_restrictions.delete_drain(what, name))
+    cluster.first_scheduler.transact(lambda tx: tx.suspensions.delete(what, name))
     cluster.run_for(4)
     assert cluster.first_scheduler.get_run(held).state == "succeeded"
 

@@ -60,7 +60,7 @@ def test_paused_target_gets_no_jobs_until_resumed(harness: SchedulerHarness, wor
     ]
     far, near = harness.submit({"a": FAR}), harness.submit({"a": job()})
     assert (harness.get_task(far).state, harness.get_task(near).state) == (TaskState.READY, TaskState.DISPATCHED)
-    harness.transact(lambda tx: tx.host_restrictions.delete_drain("target", "hpc"))
+    harness.transact(lambda tx: tx.suspensions.delete("target", "hpc"))
     harness.advance(seconds=1)
     harness.deliver(cluster.heartbeat())
     assert harness.get_task(far).state == TaskState.DISPATCHED

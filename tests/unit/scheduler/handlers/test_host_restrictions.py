@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
 from warrener.core.task_states import TaskState
-from warrener.db.rows.host_restrictions import DrainRow
+from warrener.db.rows.suspensions import SuspensionRow, Suspensions
 
 
 def test_drained_worker_is_notified_and_gets_no_dispatches(harness: SchedulerHarness) -> None:
@@ -36,7 +36,7 @@ def test_acknowledged_slot_limit_is_not_resent_and_is_lifted_after_drain(harness
         harness.deliver(one.heartbeat(limit=0))
         harness.advance(seconds=3)
     assert one.slot_limits == [0]
-    harness.transact(lambda tx: tx.host_restrictions.delete_drain("worker", "one"))
+    harness.transact(lambda tx: tx.suspensions.delete("worker", "one"))
     harness.advance(seconds=1)
     assert one.slot_limits == [0, None]
 
@@ -138,9 +138,9 @@ def test_dispatch_is_redirected_even_if_drained_worker_sends_heartbeat(harness: 
     harness.submit({"a": job(slots=2)})
     assert harness.routes[-1][0] == "worker.one"
     harness.drain("worker", "one")
-    harness.engine.state.fleet.restrictions.drains = {
-        ("worker", "one"): DrainRow("worker", "one", "anna", "", harness.now)
-    }
+    harness.engine.state.fleet.restrictions.suspensions = Suspensions(
+        [SuspensionRow("worker", "one", "anna", "", harness.now)]
+    )
     harness.deliver(one.heartbeat(), two.heartbeat())
     harness.advance(seconds=2)
     assert harness.routes[-1][0] == "worker.two"

@@ -9,7 +9,7 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.rows.host_restrictions import DrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.messages.control import MemberInfo, MembershipUpdate
 from warrener.messages.dispatches import ClaimGrant
 from warrener_services.scheduler.state.peers import PeerSchedulers
@@ -90,7 +90,7 @@ def test_no_alert_for_worker_that_left_is_drained_or_whose_host_failed(
     dies, instances = two_workers
     drained, cut_off = FakeWorker("job-c", TaskKind.JOB), FakeWorker("job-d", TaskKind.JOB)
     harness.add_workers(drained, cut_off)
-    harness.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow("worker", "job-c", "ada", "", harness.now)))
+    harness.transact(lambda tx: tx.suspensions.set(SuspensionRow("worker", "job-c", "ada", "", harness.now)))
     live(harness, 3, dies, instances, drained, cut_off)
     harness.deliver(dies.heartbeat(state="leaving"))
     harness.deliver(

@@ -14,14 +14,19 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TypeVar
 
 from warrener.core.ids import TaskRef
-from warrener.core.run_states import parse_site_name
-from warrener.db.rows.host_restrictions import WORKER_DRAIN_SCOPES, DrainRow, list_worker_drain_keys
+from warrener.db.rows.suspensions import (
+    WORKER_SCOPES,
+    SuspensionKey,
+    SuspensionRow,
+    Suspensions,
+    list_worker_suspension_keys,
+)
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import SlotLimit
 from warrener.scheduling.fleet.quarantine import HostQuarantine, get_allowed_slots
@@ -32,43 +37,38 @@ _MAX_RESUMED = 1_000
 
 @dataclass(slots=True)
 class HostRestrictions:
-    """The drains (by scope and name), pauses and host quarantines as of the last poll."""
+    """The suspensions and host quarantines as of the last poll."""
 
-    drains: dict[tuple[str, str], DrainRow] = field(default_factory=dict)
+    suspensions: Suspensions = field(default_factory=Suspensions)
     quarantines: dict[str, HostQuarantine] = field(default_factory=dict)
     polled_at: datetime | None = None
     is_stale: bool = True
     """Whether to reload early, because a worker reports a slot limit that this scheduler did not expect."""
     sent_limits: dict[str, tuple[int | None, datetime]] = field(default_factory=dict)
 
-    planned: dict[tuple[str, str], datetime] = field(default_factory=dict)
-    """The start times of planned drains."""
-    pauses: frozenset[tuple[str, str]] = frozenset()
-    resumed: dict[tuple[str, str], datetime] = field(default_factory=dict)
+    pauses: frozenset[SuspensionKey] = frozenset()
+    """The keys of the active suspensions that apply to tasks."""
+    resumed: dict[SuspensionKey, datetime] = field(default_factory=dict)
     """The end times of recent pauses, from which start timeouts count again."""
 
-    def load_drains(self, drains: Sequence[DrainRow], now: datetime) -> None:
-        """Update the drains and pauses from their database rows."""
-        active = {(str(entry.scope), entry.name): entry for entry in drains if entry.is_active(now)}
-        self.drains = {name: entry for name, entry in active.items() if entry.scope in WORKER_DRAIN_SCOPES}
-        self.planned = {(entry.scope, entry.name): entry.begins_at or now for entry in drains if entry.is_planned(now)}
-        before, self.pauses = self.pauses, frozenset(active.keys() - self.drains.keys())
+    def set_suspensions(self, suspensions: Suspensions, now: datetime) -> None:
+        """Replace the suspensions, and record which pauses have ended."""
+        self.suspensions = suspensions
+        before, self.pauses = self.pauses, frozenset(key for key in suspensions.active if key[0] not in WORKER_SCOPES)
         self.resumed = dict(list(self.resumed.items())[-_MAX_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
 
-    def find_drain(self, worker: WorkerRecord) -> DrainRow | None:
-        """Return the drain that applies to a worker through its name, host, site or target, if any."""
-        return (
-            next((self.drains[entry] for entry in _list_drain_keys(worker) if entry in self.drains), None)
-            if self.drains
-            else None
-        )
+    def find_drain(self, worker: WorkerRecord) -> SuspensionRow | None:
+        """Return the suspension that applies to a worker through its name, host, site or target, if any."""
+        if not self.suspensions.active:
+            return None
+        return self.suspensions.find_active(list_worker_suspension_keys(worker.row))
 
     def get_time_to_drain_s(self, worker: WorkerRecord, now: datetime) -> float:
         """Return the seconds until a planned drain of a worker starts, or infinity if none is planned."""
-        moments = (
-            [self.planned[entry] for entry in _list_drain_keys(worker) if entry in self.planned] if self.planned else ()
-        )
-        return (min(moments) - now).total_seconds() if moments else math.inf
+        if not self.suspensions.planned:
+            return math.inf
+        drain = self.suspensions.find_planned(list_worker_suspension_keys(worker.row))
+        return math.inf if drain is None or drain.begins_at is None else (drain.begins_at - now).total_seconds()
 
     def get_slot_limit(
         self, worker: WorkerRecord, now: datetime, is_only_host: Callable[[WorkerRecord], bool]
@@ -76,8 +76,7 @@ class HostRestrictions:
         """Return a worker's slot limit. `is_only_host` returns whether no other host can run the worker's tasks."""
         drain = self.find_drain(worker)
         if drain is not None:
-            action = "its target was paused" if drain.scope == "target" else "drained"
-            return SlotLimit(slots=0, reason=f"{action} by {drain.by}" + (f": {drain.reason}" if drain.reason else ""))
+            return SlotLimit(slots=0, reason=drain.format_worker_note())
         quarantine = self.quarantines.get(worker.host)
         if quarantine is None:
             return NO_SLOT_LIMIT
@@ -85,10 +84,6 @@ class HostRestrictions:
         return (
             NO_SLOT_LIMIT if slots is None else SlotLimit(slots=slots, reason=f"host quarantine: {quarantine.reason}")
         )
-
-
-def _list_drain_keys(worker: WorkerRecord) -> list[tuple[str, str]]:
-    return list_worker_drain_keys(worker.name, worker.host, parse_site_name(worker.site), worker.task_queues)
 
 
 _K = TypeVar("_K")

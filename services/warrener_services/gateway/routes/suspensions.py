@@ -8,76 +8,85 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
-from warrener.api.admin import DrainRequest, DrainView
+from warrener.api.admin import SuspensionRequest, SuspensionView
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import is_valid_name
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation import format_name, suggest_name
-from warrener.db.rows.host_restrictions import WORKER_DRAIN_SCOPES, DrainRow, DrainScope
 from warrener.db.rows.limits import load_limit_maximums
+from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, SuspensionScope, list_worker_suspension_keys
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.queries.workers import build_drain_view, list_drain_scopes, list_open_drains
+from warrener_services.gateway.queries.workers import build_suspension_view
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(prefix="/drains", tags=["drains"])
+router = APIRouter(prefix="/suspensions", tags=["suspensions"])
 
 _LIST_COMMANDS = {"target": "admin targets", "class": "admin policy", "limit": "admin limits"}
-DrainNameParam = Annotated[
+NameParam = Annotated[
     str, Path(max_length=200, description="The name of the worker, host, target or other item in this scope.")
 ]
 
 
-@router.get("", summary="List drained workers, hosts and targets")
-async def list_drains(gateway: GatewayDep) -> list[DrainView]:
+@router.get("", summary="List drains and pauses")
+async def list_suspensions(gateway: GatewayDep) -> list[SuspensionView]:
     """List the drains and pauses that are active or scheduled."""
-    return build_views(await gateway.read(lambda tx: list_open_drains(tx, gateway.clock.now())), build_drain_view)
+    return build_views(
+        await gateway.read(lambda tx: tx.suspensions.load(gateway.clock.now()).list_all()), build_suspension_view
+    )
 
 
 @router.put("/{scope}/{name}", summary="Drain workers, or pause tasks")
-async def drain(scope: DrainScope, name: DrainNameParam, request: DrainRequest, gateway: GatewayDep) -> DrainView:
+async def suspend(
+    scope: SuspensionScope, name: NameParam, request: SuspensionRequest, gateway: GatewayDep
+) -> SuspensionView:
     """Stop dispatching new work to the given workers, or stop dispatching the given group of tasks.
 
-    Running attempts continue until they finish. The response is sent once the drain is committed, and the drain
+    Running attempts continue until they finish. The response is sent once the suspension is committed, and it
     persists across restarts. The schedulers notify the workers within about a second.
     """
-    known = await _list_drainable_names(gateway, scope, name)
+    known = await _list_valid_names(gateway, scope, name)
     if name not in known:
         list_command = _LIST_COMMANDS.get(scope, "workers")
         raise NotFoundError(
             f"unknown {scope} {format_name(name)!r}{suggest_name(name, known)}; see `warrener {list_command}`"
         )
-    row = DrainRow(scope, name, request.by, request.reason, gateway.clock.now(), request.begins_at, request.ends_at)
+    row = SuspensionRow(
+        scope, name, request.by, request.reason, gateway.clock.now(), request.begins_at, request.ends_at
+    )
     if request.ends_at is not None and request.ends_at <= max(row.at, request.begins_at or row.at):
         raise InvalidWorkflowError(["the end time must be in the future and after the start time"])
-    await gateway.write(lambda tx: tx.host_restrictions.set_drain(row))
-    if scope not in WORKER_DRAIN_SCOPES:
+    await gateway.write(lambda tx: tx.suspensions.set(row))
+    if scope not in WORKER_SCOPES:
         await asyncio.sleep(PROPAGATION_DELAY_S)
-    return build_drain_view(row)
+    return build_suspension_view(row)
 
 
 @router.delete("/{scope}/{name}", summary="End a drain or pause")
-async def undrain(scope: DrainScope, name: DrainNameParam, gateway: GatewayDep) -> DrainView:
+async def end_suspension(scope: SuspensionScope, name: NameParam, gateway: GatewayDep) -> SuspensionView:
     """End a drain or pause. The response is sent once this is committed, and dispatching resumes in about a second."""
-    known = {(row.scope, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
+    known = {(row.scope, row.name): row for row in await gateway.read(lambda tx: tx.suspensions.list_all())}
     row = known.get((scope, name))
     if row is None and scope not in ("worker", "host", "target"):
         raise NotFoundError(f"{scope} {format_name(name)!r} is not paused; `warrener admin policy` lists the pauses")
     if row is None:
         raise NotFoundError(f"{scope} {format_name(name)!r} is not drained{_suggest_drain(scope, name, list(known))}")
-    await gateway.write(lambda tx: tx.host_restrictions.delete_drain(scope, name))
-    return build_drain_view(row)
+    await gateway.write(lambda tx: tx.suspensions.delete(scope, name))
+    return build_suspension_view(row)
 
 
-async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name: str) -> list[str]:
+async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, name: str) -> list[str]:
     """Return the names that can be drained or paused. Workflows, owners and projects do not have to exist yet."""
     files = await gateway.get_admin_files()
-    if scope in WORKER_DRAIN_SCOPES:
+    if scope in WORKER_SCOPES:
         workers = await gateway.read(lambda tx: tx.workers.list_recent(gateway.clock.now()))
         registered = {
-            scope_name for item in workers for name_scope, scope_name in list_drain_scopes(item) if name_scope == scope
+            scope_name
+            for item in workers
+            for name_scope, scope_name in list_worker_suspension_keys(item)
+            if name_scope == scope
         }
         return sorted(registered | ({LOCAL_TARGET, *files.targets.targets} if scope == "target" else set()))
     if scope == "limit":
@@ -93,7 +102,7 @@ async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name
     return {"class": [*files.scheduling.classes], "kind": kinds}.get(scope, [name])
 
 
-def _suggest_drain(scope: DrainScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
+def _suggest_drain(scope: SuspensionScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
     """Suggest a drain that the user may have meant: the same name in another scope, or a similar name."""
     if scope == "target":
         return "; see `warrener admin targets list`"

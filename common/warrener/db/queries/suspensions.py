@@ -1,0 +1,37 @@
+"""SQL queries for the `suspensions` table."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from datetime import datetime
+
+from sqlalchemy import Connection, delete, insert, select
+
+from warrener.db.rows.suspensions import SuspensionRow, Suspensions
+from warrener.db.tables import suspensions
+
+# Schedulers poll with this query, so it is built once.
+_SELECT_ALL = select(suspensions).order_by(suspensions.c.scope, suspensions.c.name)
+
+
+class SqlSuspensionQueries:
+    """The SQL implementation of `SuspensionQueries`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def list_all(self) -> Sequence[SuspensionRow]:
+        return [SuspensionRow(**row) for row in self._connection.execute(_SELECT_ALL).mappings()]
+
+    def load(self, now: datetime) -> Suspensions:
+        rows = self.list_all()
+        return Suspensions((row for row in rows if row.is_active(now)), (row for row in rows if row.is_planned(now)))
+
+    def set(self, row: SuspensionRow) -> None:
+        self.delete(row.scope, row.name)
+        self._connection.execute(insert(suspensions), asdict(row))
+
+    def delete(self, scope: str, name: str) -> bool:
+        statement = delete(suspensions).where(suspensions.c.scope == scope, suspensions.c.name == name)
+        return bool(self._connection.execute(statement).rowcount)
