@@ -10,12 +10,12 @@ from datetime import timedelta
 
 import pytest
 
+from tests.support.membership import FakeMembership
 from tests.support.servers.serf import SerfAgent
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, MembershipUnavailableError
 from warrener.membership.base import Member, Membership, MembershipChange, MemberStatus
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.membership import SerfMembership
-from warrener.membership.static import StaticMembership
 
 SOON = timedelta(milliseconds=300)
 
@@ -28,11 +28,11 @@ class Pool:
     own: str
 
 
-@pytest.fixture(params=["static", pytest.param("serf", marks=pytest.mark.serf)])
+@pytest.fixture(params=["fake", pytest.param("serf", marks=pytest.mark.serf)])
 async def pool(request: pytest.FixtureRequest) -> AsyncIterator[Pool]:
-    if request.param == "static":
+    if request.param == "fake":
         member = Member("warren-1", MemberStatus.ALIVE, "127.0.0.1:7946")
-        gossip: Membership = StaticMembership([member], local_name=member.name, snapshot_interval=SOON)
+        gossip: Membership = FakeMembership([member], local_name=member.name, snapshot_interval=SOON)
         yield Pool(gossip, member.name)
         await gossip.close()
         return

@@ -17,20 +17,22 @@ from warrener.config.settings import Settings
 from warrener.core.errors import ForgedMessageError, InvalidMessageError, InvalidSettingsError
 from warrener.membership.discovery import (
     DISCOVERY_QUERY,
-    MAX_REPLY_BYTES,
     InstallationAddresses,
     apply_discovered_addresses,
     discover_installation,
     discover_settings,
-    encode_discovery_reply,
-    get_installation_addresses,
-    serve_discovery,
 )
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.agent import run_configured_agent
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import create_keys, decode_signed, read_signer, read_verifier
 from warrener_services.cli.doctor import membership as doctor
+from warrener_services.gossip.broadcast import (
+    MAX_REPLY_BYTES,
+    encode_discovery_reply,
+    get_installation_addresses,
+    serve_discovery,
+)
 
 BROKER, STORE = "amqp://root:carrot@broker:5672/warrener", "postgresql://root:carrot@db/warrener"
 FOUND = InstallationAddresses(

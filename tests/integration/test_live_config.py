@@ -25,12 +25,11 @@ from warrener.membership.serf.live_config import (
     CONFIG_VERSION_TAG,
     ConfigBroadcast,
     ConfigSubscriber,
-    broadcast_config,
 )
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import create_keys, encode_signed, read_signer, read_verifier
 from warrener.runtime.config_sync import apply_dynamic_config
-from warrener_services.gossip.broadcast import ConfigurationReader
+from warrener_services.gossip.broadcast import ConfigurationReader, broadcast_config
 
 WITHIN_S = 30.0
 
@@ -75,6 +74,7 @@ async def serf_at(settings: Settings) -> AsyncIterator[SerfMembership]:
 @pytest.mark.serf
 async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.membership.serf.live_config.POLL_INTERVAL_S", 0.3)
+    monkeypatch.setattr("warrener_services.gossip.broadcast.POLL_INTERVAL_S", 0.3)
     here = f"127.0.0.1:{find_free_port()}"
     keys = tmp_path / "keys"
     create_keys(keys)

@@ -8,7 +8,6 @@ reply with its own address and collect other members' passwords. The querying se
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Literal
 from urllib.parse import quote, urlsplit, urlunsplit
@@ -18,7 +17,6 @@ from pydantic import Field
 
 from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
-from warrener.core.credentials import strip_credentials
 from warrener.core.errors import (
     ForgedMessageError,
     InvalidMessageError,
@@ -29,13 +27,9 @@ from warrener.membership.base import Membership
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.base import MessageBody
-from warrener.messages.signing import DispatchSigner, DispatchVerifier, decode_signed, encode_signed, read_verifier
+from warrener.messages.signing import DispatchVerifier, decode_signed, read_verifier
 
 DISCOVERY_QUERY = "warrener-find"
-MAX_REPLY_BYTES = 900
-"""The maximum size of a reply. Serf's limit of 1024 bytes includes its own envelope."""
-
-_MAX_SEEDS = 5
 _QUERY_TIMEOUT = timedelta(seconds=2)
 _MAX_BACKOFF_S = 10.0
 """The maximum delay between the queries of one service. Each query reaches the whole pool."""
@@ -51,43 +45,6 @@ class InstallationAddresses(MessageBody):
     store: str = ""
     gateway: str = ""
     seeds: list[str] = Field(default=[], max_length=100)
-
-
-def get_installation_addresses(settings: Settings, members: Sequence[str] = ()) -> InstallationAddresses:
-    """Return the server addresses from the settings, without credentials and without URLs of local files.
-
-    If no seeds are configured, the addresses in `members` (the live members) are used instead.
-    """
-    return InstallationAddresses(
-        broker=_get_public_url(settings.broker, "amqp"),
-        store=_get_public_url(settings.store, "postgresql"),
-        gateway=_get_public_url(settings.gateway, "http"),
-        seeds=list(settings.seeds or members)[:_MAX_SEEDS],
-    )
-
-
-def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSigner) -> bytes:
-    """Encode and sign a reply, dropping seeds until it fits into `MAX_REPLY_BYTES`."""
-    while True:
-        reply = encode_signed(addresses, signer)
-        if len(reply) <= MAX_REPLY_BYTES:
-            return reply
-        if not addresses.seeds:
-            raise InvalidSettingsError(
-                f"the installation's addresses exceed the limit of {MAX_REPLY_BYTES} bytes for a discovery reply"
-            )
-        addresses = addresses.model_copy(update={"seeds": addresses.seeds[:-1]})
-
-
-async def serve_discovery(membership: SerfMembership, build_reply: Callable[[], bytes]) -> None:
-    """Reply to discovery queries until cancelled."""
-    backoff = Backoff()
-    while True:
-        try:
-            await membership.serve_queries(DISCOVERY_QUERY, build_reply)
-        except MembershipUnavailableError as error:
-            log.debug("cannot serve discovery queries", reason=str(error))
-        await backoff.wait()
 
 
 async def discover_installation(membership: Membership, verifier: DispatchVerifier) -> InstallationAddresses:
@@ -149,12 +106,6 @@ def apply_discovered_addresses(settings: Settings, addresses: InstallationAddres
     if not settings.gateway and addresses.gateway:
         updates["gateway"] = addresses.gateway
     return settings.model_copy(update=updates)
-
-
-def _get_public_url(url: str, scheme: str) -> str:
-    """Return the URL without credentials, or an empty string if it has a different scheme."""
-    address = strip_credentials(url)
-    return address if address.startswith(scheme) else ""
 
 
 def _add_credentials(url: str, login: str, variable: str) -> str:

@@ -3,24 +3,37 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 
 import structlog
 
 from warrener.config.settings import Settings
-from warrener.core.errors import StoreUnavailableError
+from warrener.core.backoff import Backoff
+from warrener.core.credentials import strip_credentials
+from warrener.core.errors import (
+    InvalidRequestError,
+    InvalidSettingsError,
+    MembershipUnavailableError,
+    StoreUnavailableError,
+)
 from warrener.db.base import Installation, Store
 from warrener.db.rows.configuration import get_setting_values
 from warrener.db.store import open_store
 from warrener.membership.base import Membership
-from warrener.membership.discovery import encode_discovery_reply, get_installation_addresses, serve_discovery
-from warrener.membership.serf.live_config import ConfigBroadcast, broadcast_config
+from warrener.membership.discovery import DISCOVERY_QUERY, InstallationAddresses
+from warrener.membership.serf.live_config import CONFIG_EVENT_NAME, CONFIG_VERSION_TAG, POLL_INTERVAL_S, ConfigBroadcast
 from warrener.membership.serf.membership import SerfMembership
-from warrener.messages.signing import DispatchSigner, read_signer
+from warrener.messages.signing import DispatchSigner, encode_signed, read_signer
 from warrener.runtime.db_startup import migrate_when_available
 from warrener_services.gossip.publisher import MembershipPublisher
 
 log = structlog.get_logger(__name__)
 
+MAX_REPLY_BYTES = 900
+"""The maximum size of a reply. Serf's limit of 1024 bytes includes its own envelope."""
+
+_MAX_SEEDS = 5
+_REPUBLISH_EVERY_ROUNDS = 12
 _VERSIONS_PER_INCARNATION = 10**9
 """More than the number of configuration changes that one incarnation of the database can have."""
 
@@ -55,6 +68,85 @@ async def _broadcast_stored_config(settings: Settings, membership: SerfMembershi
     async with open_store(settings.store) as store:
         reader = ConfigurationReader(store, await migrate_when_available(store, shards=settings.shards))
         await broadcast_config(membership, reader.read, signer)
+
+
+def get_installation_addresses(settings: Settings, members: Sequence[str] = ()) -> InstallationAddresses:
+    """Return the server addresses from the settings, without credentials and without URLs of local files.
+
+    If no seeds are configured, the addresses in `members` (the live members) are used instead.
+    """
+    return InstallationAddresses(
+        broker=_get_public_url(settings.broker, "amqp"),
+        store=_get_public_url(settings.store, "postgresql"),
+        gateway=_get_public_url(settings.gateway, "http"),
+        seeds=list(settings.seeds or members)[:_MAX_SEEDS],
+    )
+
+
+def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSigner) -> bytes:
+    """Encode and sign a reply, dropping seeds until it fits into `MAX_REPLY_BYTES`."""
+    while True:
+        reply = encode_signed(addresses, signer)
+        if len(reply) <= MAX_REPLY_BYTES:
+            return reply
+        if not addresses.seeds:
+            raise InvalidSettingsError(
+                f"the installation's addresses exceed the limit of {MAX_REPLY_BYTES} bytes for a discovery reply"
+            )
+        addresses = addresses.model_copy(update={"seeds": addresses.seeds[:-1]})
+
+
+async def serve_discovery(membership: SerfMembership, build_reply: Callable[[], bytes]) -> None:
+    """Reply to discovery queries until cancelled."""
+    backoff = Backoff()
+    while True:
+        try:
+            await membership.serve_queries(DISCOVERY_QUERY, build_reply)
+        except MembershipUnavailableError as error:
+            log.debug("cannot serve discovery queries", reason=str(error))
+        await backoff.wait()
+
+
+def _get_public_url(url: str, scheme: str) -> str:
+    """Return the URL without credentials, or an empty string if it has a different scheme."""
+    address = strip_credentials(url)
+    return address if address.startswith(scheme) else ""
+
+
+async def broadcast_config(
+    membership: SerfMembership, read: Callable[[], Awaitable[ConfigBroadcast]], signer: DispatchSigner
+) -> None:
+    """Broadcast each configuration change to the pool until cancelled. `read` must not raise."""
+    published = ConfigBroadcast(version=0)
+    rounds = 0
+
+    async def serve_queries() -> None:
+        backoff = Backoff()
+        while True:
+            try:
+                await membership.serve_queries(CONFIG_EVENT_NAME, lambda: encode_signed(published, signer))
+            except MembershipUnavailableError as error:
+                log.debug("cannot serve configuration queries", reason=str(error))
+            await backoff.wait()
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(serve_queries())
+        while True:
+            latest = await read()
+            is_newer = latest.version > published.version
+            published = latest if is_newer else published
+            try:
+                if is_newer:
+                    log.info("broadcasting new configuration", version=latest.version)
+                    await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(latest, signer))
+                # Republish the tag periodically, because an agent loses its tags when it restarts.
+                if latest.version and (is_newer or rounds % _REPUBLISH_EVERY_ROUNDS == 0):
+                    await membership.set_tags({CONFIG_VERSION_TAG: str(latest.version)})
+            except (MembershipUnavailableError, InvalidRequestError) as error:
+                log.warning("cannot broadcast the configuration, retrying", reason=str(error))
+                rounds = -1
+            rounds += 1
+            await asyncio.sleep(POLL_INTERVAL_S)
 
 
 class ConfigurationReader:

@@ -12,9 +12,9 @@ from warrener.config.settings import Settings
 from warrener.core.credentials import strip_credentials
 from warrener.core.errors import InvalidSettingsError
 from warrener.db.store import parse_database_url
-from warrener.membership.discovery import get_installation_addresses
 from warrener.runtime.logs import hide_passwords
 from warrener.scheduling.alerts import redact_secrets
+from warrener_services.gossip.broadcast import get_installation_addresses
 
 ACCEPTED = ["sesame", "ses/ame", "/ses/ame/", "ses?ame", "ses#ame", "ses:ame", "ses/ame==", "sesame" * 200]
 REFUSED = ["ses@ame", "ses@am/e", "ses@am?e"]

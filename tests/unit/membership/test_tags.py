@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.membership import MAX_TAGS_BYTES
 from warrener.core.ids import new_instance_id
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
 from warrener.membership import tags
-from warrener.membership.static import MAX_TAGS_BYTES
 from warrener.membership.tags import WorkerTag
 from warrener.messages.heartbeats import HostAttributes
 

@@ -9,7 +9,7 @@ for the values. Events and replies are signed, and outdated versions are ignored
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Literal
 
 import structlog
@@ -19,20 +19,17 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import (
     ForgedMessageError,
     InvalidMessageError,
-    InvalidRequestError,
     MembershipUnavailableError,
 )
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.base import MessageBody
-from warrener.messages.signing import DispatchSigner, DispatchVerifier, decode_signed, encode_signed
+from warrener.messages.signing import DispatchVerifier, decode_signed
 
 CONFIG_EVENT_NAME = "warrener-config"
 """The name of both the Serf user event and the Serf query."""
 CONFIG_VERSION_TAG = "cfg"
 POLL_INTERVAL_S = 5.0
 """How often the configuration table and the member tags are polled."""
-
-_REPUBLISH_EVERY_ROUNDS = 12
 
 log = structlog.get_logger("warrener.agent")
 
@@ -43,42 +40,6 @@ class ConfigBroadcast(MessageBody):
     kind: Literal["configuration/1"] = "configuration/1"
     version: int = Field(ge=0)
     values: dict[str, str] = Field(default={}, max_length=100)
-
-
-async def broadcast_config(
-    membership: SerfMembership, read: Callable[[], Awaitable[ConfigBroadcast]], signer: DispatchSigner
-) -> None:
-    """Broadcast each configuration change to the pool until cancelled. `read` must not raise."""
-    published = ConfigBroadcast(version=0)
-    rounds = 0
-
-    async def serve_queries() -> None:
-        backoff = Backoff()
-        while True:
-            try:
-                await membership.serve_queries(CONFIG_EVENT_NAME, lambda: encode_signed(published, signer))
-            except MembershipUnavailableError as error:
-                log.debug("cannot serve configuration queries", reason=str(error))
-            await backoff.wait()
-
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(serve_queries())
-        while True:
-            latest = await read()
-            is_newer = latest.version > published.version
-            published = latest if is_newer else published
-            try:
-                if is_newer:
-                    log.info("broadcasting new configuration", version=latest.version)
-                    await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(latest, signer))
-                # Republish the tag periodically, because an agent loses its tags when it restarts.
-                if latest.version and (is_newer or rounds % _REPUBLISH_EVERY_ROUNDS == 0):
-                    await membership.set_tags({CONFIG_VERSION_TAG: str(latest.version)})
-            except (MembershipUnavailableError, InvalidRequestError) as error:
-                log.warning("cannot broadcast the configuration, retrying", reason=str(error))
-                rounds = -1
-            rounds += 1
-            await asyncio.sleep(POLL_INTERVAL_S)
 
 
 class ConfigSubscriber:

@@ -1,12 +1,9 @@
-"""Computes time-of-day deadlines, and predicts which deadlines a run will miss."""
+"""Computes time-of-day deadlines."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from datetime import datetime, time, timedelta
-from graphlib import TopologicalSorter
-from typing import NamedTuple
+from datetime import datetime, time
 
 from warrener.core.timezones import DAY, get_timezone, resolve_wall_time
 from warrener.core.validation import format_name
@@ -36,30 +33,3 @@ def get_next_wall_time(text: str, after: datetime) -> datetime:
         for n in range(3)
         if (instant := resolve_wall_time(datetime.combine(today + n * DAY, wall), zone)) > after
     )
-
-
-class RemainingTask(NamedTuple):
-    """An unfinished task, with its expected remaining run time and the numbers of its unfinished dependencies."""
-
-    name: str
-    duration: timedelta
-    deadline_at: datetime
-    needs: Sequence[int] = ()
-
-
-def find_late_path(tasks: Mapping[int, RemainingTask], now: datetime) -> list[RemainingTask]:
-    """Return the critical path to the earliest future deadline that will be missed, or an empty list.
-
-    The estimate is optimistic, because it assumes that no task has to wait for a worker.
-    """
-    lengths: dict[int, timedelta] = {}
-    predecessors: dict[int, int | None] = {}
-    for n in TopologicalSorter({n: task.needs for n, task in tasks.items()}).static_order():
-        need = predecessors[n] = max(tasks[n].needs, key=lengths.__getitem__, default=None)
-        lengths[n] = tasks[n].duration + (timedelta() if need is None else lengths[need])
-    late = [n for n, task in tasks.items() if timedelta() < task.deadline_at - now < lengths[n]]
-    last, path = min(late, key=lambda n: (tasks[n].deadline_at, -lengths[n]), default=None), []
-    while last is not None:
-        path.append(tasks[last])
-        last = predecessors[last]
-    return path[::-1]

@@ -9,7 +9,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from graphlib import TopologicalSorter
 from shlex import quote
+from typing import NamedTuple
 
 from warrener.core.field_types import MAX_DATETIME, MAX_INT32, MIN_DATETIME
 from warrener.core.ids import RunId
@@ -20,13 +22,39 @@ from warrener.db.rows.runs import RunRow
 from warrener.scheduling.alerts import Alert, AlertKind, build_incident_key
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.retries import format_duration
-from warrener.scheduling.timetables.deadlines import RemainingTask, find_late_path
 
 _PREDICTION_ALERT_KIND = AlertKind.DEADLINE_AT_RISK
 _PREDICTION_PAGE_SIZE = 200
 _MAX_PREDICTED_TASKS = 10_000
 """Larger runs are skipped, and one poll stops after this many tasks."""
 _MAX_PATH_STEPS = 6
+
+
+class RemainingTask(NamedTuple):
+    """An unfinished task, with its expected remaining run time and the numbers of its unfinished dependencies."""
+
+    name: str
+    duration: timedelta
+    deadline_at: datetime
+    needs: Sequence[int] = ()
+
+
+def find_late_path(tasks: Mapping[int, RemainingTask], now: datetime) -> list[RemainingTask]:
+    """Return the critical path to the earliest future deadline that will be missed, or an empty list.
+
+    The estimate is optimistic, because it assumes that no task has to wait for a worker.
+    """
+    lengths: dict[int, timedelta] = {}
+    predecessors: dict[int, int | None] = {}
+    for n in TopologicalSorter({n: task.needs for n, task in tasks.items()}).static_order():
+        need = predecessors[n] = max(tasks[n].needs, key=lengths.__getitem__, default=None)
+        lengths[n] = tasks[n].duration + (timedelta() if need is None else lengths[need])
+    late = [n for n, task in tasks.items() if timedelta() < task.deadline_at - now < lengths[n]]
+    last, path = min(late, key=lambda n: (tasks[n].deadline_at, -lengths[n]), default=None), []
+    while last is not None:
+        path.append(tasks[last])
+        last = predecessors[last]
+    return path[::-1]
 
 
 class DeadlinePredictor:

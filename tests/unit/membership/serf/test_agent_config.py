@@ -7,6 +7,7 @@ from typing import Any
 
 import msgpack
 
+from tests.support.membership import MAX_TAGS_BYTES
 from warrener.config.settings import Settings
 from warrener.membership.serf.agent_config import (
     SerfAgentConfig,
@@ -14,7 +15,6 @@ from warrener.membership.serf.agent_config import (
     build_query_agent_config,
     render_config_file,
 )
-from warrener.membership.static import MAX_TAGS_BYTES
 from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
 from warrener.messages.signing import create_keys
 

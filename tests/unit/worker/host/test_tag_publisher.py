@@ -9,12 +9,12 @@ from contextlib import suppress
 import pytest
 from structlog.testing import capture_logs
 
+from tests.support.membership import FakeMembership
 from tests.support.waiting import wait_until
 from warrener.core.ids import WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.membership import tags
 from warrener.membership.base import Member, MemberStatus
-from warrener.membership.static import StaticMembership
 from warrener.membership.tags import WorkerTag
 from warrener.worker.host.tag_publisher import TagPublisher
 
@@ -27,11 +27,11 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.worker.host.tag_publisher.PUBLISH_INTERVAL_S", 0.005)
 
 
-def pool(**reported: str) -> StaticMembership:
-    return StaticMembership([Member("hare", MemberStatus.ALIVE, tags=reported)], local_name="hare")
+def pool(**reported: str) -> FakeMembership:
+    return FakeMembership([Member("hare", MemberStatus.ALIVE, tags=reported)], local_name="hare")
 
 
-async def shines(gossip: StaticMembership, good: Callable[[dict[str, str]], object], **more: object) -> None:
+async def shines(gossip: FakeMembership, good: Callable[[dict[str, str]], object], **more: object) -> None:
     tag_publisher = asyncio.create_task(TagPublisher(gossip, NAME, lambda: TAG, **more).run())
     try:
         await wait_until(gossip.get_local_tags, lambda reported: good(dict(reported)))
