@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
@@ -61,14 +60,11 @@ async def serf(serf_agent: SerfAgent) -> AsyncIterator[SerfClient]:
 # ── SerfClient ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_members_can_be_filtered(serf, serf_agent):
+async def test_members_are_listed_with_their_tags(serf, serf_agent):
     await serf.set_tags({"role": "job"})
     (own,) = await serf.list_members()
     assert (own.name, own.status, own.host, own.tags) == ("warren-1", "alive", "127.0.0.1", {"role": "job"})
     assert own.address == serf_agent.address
-    assert await serf.list_members_filtered(tags={"role": "j.*"}, status="alive", name="warren.*") == (own,)
-    assert await serf.list_members_filtered(tags={"role": "j"}) == ()
-    assert await serf.list_members_filtered(status="failed") == ()
     await serf.set_tags({}, delete=["role"])
 
 
@@ -128,52 +124,6 @@ async def test_filtered_query_can_end_without_responses(serf):
         assert await (await serf.query("where", tags={"role": "hare"}, ack=True, within=soon)).collect() == ((), ())
         with pytest.raises(CommandRejectedError, match="limit"):
             await serf.query("where", b"x" * 1100)
-    assert len(await serf.list_members()) == 1
-
-
-async def test_agent_log_can_be_streamed(serf_agent, serf):
-    async with asyncio.timeout(20):
-        lines = await serf.monitor("DEBUG")
-        await serf.send_event("thump")
-        async for line in lines:
-            if "thump" in line or "user" in line:
-                break
-        with pytest.raises(CommandRejectedError):
-            await serf.monitor()
-        await serf.stop(lines.seq)
-        async for _ in lines:
-            pass
-
-
-async def test_coordinates_are_returned_when_enabled(tmp_path):
-    async with run_server(SerfAgent(tmp_path, "there", coordinates=True)) as agent, await client_of(agent) as client:
-        own = await client.get_coordinate("there")
-        assert own is not None
-        assert len(own.vector) == 8
-        assert own.height > 0
-        assert await client.get_coordinate("nowhere") is None
-
-
-async def test_keys_are_installed_used_and_removed(tmp_path):
-    first, second = (base64.b64encode(bytes([n]) * 32).decode() for n in (1, 2))
-    async with run_server(SerfAgent(tmp_path, "locked", encrypt_key=first)) as agent, await client_of(agent) as client:
-        async with asyncio.timeout(60):
-            assert dict((await client.list_keys()).keys) == {first: 1}
-            report = await client.install_key(second)
-            assert (report.members, report.responses, report.errors) == (1, 1, 0)
-            assert dict((await client.list_keys()).keys) == {first: 1, second: 1}
-            with pytest.raises(CommandRejectedError):
-                await client.remove_key(first)
-            await client.use_key(second)
-            await client.remove_key(first)
-            assert dict((await client.list_keys()).keys) == {second: 1}
-            with pytest.raises(CommandRejectedError):
-                await client.use_key(first)
-
-
-async def test_key_command_without_encryption_is_rejected(serf):
-    with pytest.raises(CommandRejectedError):
-        await serf.list_keys()
     assert len(await serf.list_members()) == 1
 
 

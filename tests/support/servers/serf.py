@@ -40,7 +40,6 @@ class SerfAgent:
         location: NetworkLocation = LOOPBACK,
         port: int = 0,
         rpc_port: int = 0,
-        coordinates: bool = False,
     ) -> None:
         self.directory = directory
         self.name = name
@@ -51,7 +50,7 @@ class SerfAgent:
         self._extra_config = {
             "profile": profile,
             "tags": dict(tags or {}),
-            "disable_coordinates": not coordinates,
+            "disable_coordinates": True,
             **({"encrypt_key": encrypt_key} if encrypt_key else {}),
             **({"rpc_auth": rpc_auth} if rpc_auth else {}),
         }

@@ -12,8 +12,6 @@ from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
 from warrener.membership.serf.rpc.models import (
-    Coordinate,
-    KeyReport,
     MemberEvent,
     OtherEvent,
     QueryAck,
@@ -21,9 +19,7 @@ from warrener.membership.serf.rpc.models import (
     QueryEvent,
     QueryResponse,
     UserEvent,
-    parse_coordinate,
     parse_event,
-    parse_key_report,
     parse_members,
     parse_query_record,
     parse_stats,
@@ -188,23 +184,6 @@ def test_query_record_types_are_parsed():
     assert parse_query_record(ResponseBody({b"Type": b"done"})) == QueryDone()
     with pytest.raises(SerfProtocolError):
         parse_query_record(ResponseBody({b"Type": b"carrot"}))
-
-
-def test_coordinate_is_parsed_or_none():
-    fields = {b"Vec": [0.1, 0], b"Height": 0.5, b"Adjustment": 0, b"Error": 1.5}
-    assert parse_coordinate(ResponseBody({b"Ok": True, b"Coord": fields})) == Coordinate((0.1, 0.0), 0.5, 0.0, 1.5)
-    assert parse_coordinate(ResponseBody({b"Ok": False, b"Coord": None})) is None
-    for wrong in (None, {}, {b"Vec": [b"x"]}):
-        with pytest.raises(SerfProtocolError):
-            parse_coordinate(ResponseBody({b"Ok": True, b"Coord": wrong}))
-
-
-def test_key_report_is_parsed():
-    body = {b"NumNodes": 2, b"NumResp": 2, b"NumErr": 1, b"Keys": {b"a2V5": 1}, b"Messages": {b"hare": b"no"}}
-    assert parse_key_report(ResponseBody(body)) == KeyReport(2, 2, 1, {"a2V5": 1}, {"hare": "no"})
-    assert parse_key_report(ResponseBody({b"NumNodes": 1, b"NumResp": 1, b"NumErr": 0, b"Keys": None})) == KeyReport(
-        1, 1, 0
-    )
 
 
 def _unpacked(raw: bytes) -> msgpack.Unpacker:

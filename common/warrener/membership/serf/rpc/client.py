@@ -1,4 +1,4 @@
-"""The Serf RPC client and its streams of events, log lines and query replies.
+"""The Serf RPC client and its streams of events and query replies.
 
 Responses and stream records share one socket. A single task reads the socket and routes each item by its sequence
 number (`Seq`) to the pending call or open stream. Sequence numbers are never reused, so a late response to a call that
@@ -23,8 +23,6 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from warrener.membership.serf.rpc.models import (
-    Coordinate,
-    KeyReport,
     QueryAck,
     QueryDone,
     QueryEvent,
@@ -32,10 +30,7 @@ from warrener.membership.serf.rpc.models import (
     QueryResponse,
     SerfEvent,
     SerfMember,
-    parse_coordinate,
     parse_event,
-    parse_key_report,
-    parse_log_line,
     parse_members,
     parse_query_record,
     parse_stats,
@@ -120,13 +115,6 @@ class EventStream(RecordStream[SerfEvent]):
 
     def handle_body(self, body: ResponseBody) -> None:
         self.put(parse_event(body))
-
-
-class LogStream(RecordStream[str]):
-    """The agent's log lines requested with `SerfClient.monitor`."""
-
-    def handle_body(self, body: ResponseBody) -> None:
-        self.put(parse_log_line(body))
 
 
 class QueryReplyStream(RecordStream[QueryReply]):
@@ -229,13 +217,6 @@ class SerfClient:
     async def list_members(self) -> tuple[SerfMember, ...]:
         return parse_members(await self._request("members", has_body=True))
 
-    async def list_members_filtered(
-        self, *, tags: Mapping[str, str] | None = None, status: str = "", name: str = ""
-    ) -> tuple[SerfMember, ...]:
-        """Return the members that match all filters. Each filter is a regular expression for the whole value."""
-        body = {"Tags": dict(tags or {}), "Status": status, "Name": name}
-        return parse_members(await self._request("members-filtered", body, has_body=True))
-
     async def set_tags(self, values: Mapping[str, str], *, delete: Iterable[str] = ()) -> None:
         """Set and delete tags of the agent's own member. Its tags may total at most 512 bytes."""
         await self._request("tags", {"Tags": dict(values), "DeleteTags": list(delete)})
@@ -277,13 +258,6 @@ class SerfClient:
         """
         return await self._open_stream(EventStream(next(self._seqs)), "stream", {"Type": ",".join(types) or "*"})
 
-    async def monitor(self, level: str = "INFO") -> LogStream:
-        """Stream the agent's log at this level and above, starting with its most recent lines.
-
-        A connection can have only one log stream at a time.
-        """
-        return await self._open_stream(LogStream(next(self._seqs)), "monitor", {"LogLevel": level})
-
     async def query(
         self,
         name: str,
@@ -318,34 +292,6 @@ class SerfClient:
     async def respond(self, query: QueryEvent, payload: bytes) -> None:
         """Respond to a query from an event stream, once and before its deadline, with at most 1024 bytes."""
         await self._request("respond", {"ID": query.id, "Payload": payload})
-
-    async def get_coordinate(self, name: str) -> Coordinate | None:
-        """Return a member's network coordinate, or `None` if it is unknown."""
-        return parse_coordinate(await self._request("get-coordinate", {"Node": name}, has_body=True))
-
-    async def install_key(self, key: str) -> KeyReport:
-        """Install a base64-encoded key on all members, so that they can also decrypt messages with it.
-
-        Raises:
-            CommandRejectedError: If any member fails to install the key.
-        """
-        return await self._run_key_command("install-key", key)
-
-    async def use_key(self, key: str) -> KeyReport:
-        """Make all members encrypt with this key, which must already be installed on all of them."""
-        return await self._run_key_command("use-key", key)
-
-    async def remove_key(self, key: str) -> KeyReport:
-        """Remove a key from all members. It must not be the key that is used for encryption."""
-        return await self._run_key_command("remove-key", key)
-
-    async def list_keys(self) -> KeyReport:
-        """Return the encryption keys of all members. Any client with RPC access to this agent can read them."""
-        return await self._run_key_command("list-keys")
-
-    async def _run_key_command(self, command: str, key: str | None = None) -> KeyReport:
-        body = None if key is None else {"Key": key}
-        return parse_key_report(await self._request(command, body, has_body=True, min_timeout_s=_POOL_TIMEOUT_S))
 
     async def _open_stream(self, stream: S, command: str, body: Mapping[str, object]) -> S:
         self._streams[stream.seq] = stream

@@ -95,33 +95,6 @@ class QueryDone:
 QueryReply: TypeAlias = QueryAck | QueryResponse
 
 
-@dataclass(frozen=True, slots=True)
-class Coordinate:
-    """A network coordinate for estimating round-trip times, in seconds.
-
-    See https://www.serf.io/docs/internals/coordinates.html.
-    """
-
-    vector: tuple[float, ...]
-    height: float
-    adjustment: float
-    error: float
-
-
-@dataclass(frozen=True, slots=True)
-class KeyReport:
-    """The combined responses of the members to a key management command.
-
-    `keys` maps each key to the number of members that have it. `messages` maps member names to their error messages.
-    """
-
-    members: int
-    responses: int
-    errors: int
-    keys: Mapping[str, int] = field(default_factory=dict)
-    messages: Mapping[str, str] = field(default_factory=dict)
-
-
 def parse_members(body: ResponseBody) -> tuple[SerfMember, ...]:
     """Parse the member list of a response or stream record."""
     listed = body.fields.get(b"Members") or []  # The agent encodes an empty list as nil.
@@ -152,11 +125,6 @@ def parse_event(body: ResponseBody) -> SerfEvent:
     return OtherEvent(event)
 
 
-def parse_log_line(body: ResponseBody) -> str:
-    """Parse a record of a log stream."""
-    return decode_text(body.fields.get(b"Log"))
-
-
 def parse_query_record(body: ResponseBody) -> QueryReply | QueryDone:
     """Parse a record of a query's reply stream."""
     match decode_text(body.fields.get(b"Type")):
@@ -168,35 +136,6 @@ def parse_query_record(body: ResponseBody) -> QueryReply | QueryDone:
             return QueryDone()
         case other:
             raise SerfProtocolError(f"the Serf agent sent a query record of the unknown type {other!r}")
-
-
-def parse_coordinate(body: ResponseBody) -> Coordinate | None:
-    """Parse the response to `get-coordinate`. Return `None` if the coordinate is unknown."""
-    if not body.fields.get(b"Ok"):
-        return None
-    fields = body.fields.get(b"Coord")
-    if not isinstance(fields, dict) or not isinstance(fields.get(b"Vec"), list):
-        raise SerfProtocolError("the Serf agent sent an invalid coordinate")
-    return Coordinate(
-        vector=tuple(_parse_float(value) for value in fields[b"Vec"]),
-        height=_parse_float(fields.get(b"Height")),
-        adjustment=_parse_float(fields.get(b"Adjustment")),
-        error=_parse_float(fields.get(b"Error")),
-    )
-
-
-def parse_key_report(body: ResponseBody) -> KeyReport:
-    """Parse the response to a key management command."""
-    keys = body.fields.get(b"Keys") or {}
-    if not isinstance(keys, dict):
-        raise SerfProtocolError("the Serf agent sent a Keys field that is not a map")
-    return KeyReport(
-        members=_parse_int(body.fields.get(b"NumNodes")),
-        responses=_parse_int(body.fields.get(b"NumResp")),
-        errors=_parse_int(body.fields.get(b"NumErr")),
-        keys={decode_text(key): _parse_int(count) for key, count in keys.items()},
-        messages=_parse_string_map(body.fields.get(b"Messages")),
-    )
 
 
 def parse_stats(body: ResponseBody) -> dict[str, dict[str, str]]:
@@ -236,12 +175,6 @@ def _parse_string_map(raw: object) -> dict[str, str]:
 def _parse_payload(body: ResponseBody) -> bytes:
     payload = body.fields.get(b"Payload") or b""
     return payload if isinstance(payload, bytes) else b""
-
-
-def _parse_float(raw: object) -> float:
-    if not isinstance(raw, int | float):
-        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} instead of a number")
-    return float(raw)
 
 
 def _parse_int(raw: object) -> int:
