@@ -31,8 +31,7 @@ from warrener.membership.base import Member, MemberStatus
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
-from warrener_services.gossip.alerting.health_alerts import OutageAlerts, get_monitored_components
-from warrener_services.gossip.alerting.processor import AlertProcessor, AlertProcessorConfig, AlertProcessorDependencies
+from warrener_services.gossip.alerting.processor import AlertProcessor
 from warrener_services.gossip.alerting.routes import load_alert_router
 from warrener_services.gossip.alerting.smtp import SmtpSender
 from warrener_services.gossip.snapshot import MembershipEvent, MembershipEventType
@@ -72,13 +71,16 @@ class AlertingTestbed:
         routes = load_alert_router(given)
         store = store or self.store()
         return AlertProcessor(
-            AlertProcessorDependencies(
-                store, self.broker, DatabaseSyncedClock(SystemClock(), store.now), Random(who), who
-            ),
             routes,
             NotificationChannels(SmtpSender(given), WebhookSender(given, routes.webhooks)),
-            OutageAlerts(get_monitored_components("here")),
-            AlertProcessorConfig(shards=4, lease_s=lease_s),
+            store=store,
+            broker=self.broker,
+            clock=DatabaseSyncedClock(SystemClock(), store.now),
+            rng=Random(who),
+            process_id=who,
+            host="here",
+            shards=4,
+            lease_s=lease_s,
         )
 
     def working(self, *processors: AlertProcessor) -> AbstractAsyncContextManager[None]:

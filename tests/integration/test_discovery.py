@@ -31,7 +31,7 @@ from warrener_services.gossip.broadcast import (
     MAX_REPLY_BYTES,
     encode_discovery_reply,
     get_installation_addresses,
-    serve_discovery,
+    serve_queries,
 )
 
 BROKER, STORE = "amqp://root:carrot@broker:5672/warrener", "postgresql://root:carrot@db/warrener"
@@ -119,7 +119,7 @@ async def test_service_discovers_installation_and_ignores_forged_replies(tmp_pat
             gossip = open_membership(settings.gossip)
             assert isinstance(gossip, SerfMembership)
             stack.push_async_callback(gossip.close)
-            tasks.append(asyncio.create_task(serve_discovery(gossip, lambda: answer)))
+            tasks.append(asyncio.create_task(serve_queries(gossip, DISCOVERY_QUERY, lambda: answer)))
 
         answers(
             liar,
@@ -167,7 +167,7 @@ async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.Monke
             gossip = open_membership(first.gossip)
             assert isinstance(gossip, SerfMembership)
             answer = encode_discovery_reply(get_installation_addresses(known), read_signer(tmp_path / "keys"))
-            answering = group.create_task(serve_discovery(gossip, lambda: answer))
+            answering = group.create_task(serve_queries(gossip, DISCOVERY_QUERY, lambda: answer))
             given, (reported,) = await doctor.check_discovery(requester)
             answering.cancel()
         await gossip.close()

@@ -53,8 +53,9 @@ async def serve_discovery_and_config(
     signer = read_signer(settings.keys_dir)
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(
-            serve_discovery(
+            serve_queries(
                 membership,
+                DISCOVERY_QUERY,
                 lambda: encode_discovery_reply(
                     get_installation_addresses(settings, publisher.list_alive_addresses()), signer
                 ),
@@ -96,14 +97,14 @@ def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSig
         addresses = addresses.model_copy(update={"seeds": addresses.seeds[:-1]})
 
 
-async def serve_discovery(membership: SerfMembership, build_reply: Callable[[], bytes]) -> None:
-    """Reply to discovery queries until cancelled."""
+async def serve_queries(membership: SerfMembership, name: str, build_reply: Callable[[], bytes]) -> None:
+    """Reply to the queries with this name until cancelled, reconnecting whenever the agent is unavailable."""
     backoff = Backoff()
     while True:
         try:
-            await membership.serve_queries(DISCOVERY_QUERY, build_reply)
+            await membership.serve_queries(name, build_reply)
         except MembershipUnavailableError as error:
-            log.debug("cannot serve discovery queries", reason=str(error))
+            log.debug("cannot serve queries", query=name, reason=str(error))
         await backoff.wait()
 
 
@@ -120,17 +121,8 @@ async def broadcast_config(
     published = ConfigBroadcast(version=0)
     rounds = 0
 
-    async def serve_queries() -> None:
-        backoff = Backoff()
-        while True:
-            try:
-                await membership.serve_queries(CONFIG_EVENT_NAME, lambda: encode_signed(published, signer))
-            except MembershipUnavailableError as error:
-                log.debug("cannot serve configuration queries", reason=str(error))
-            await backoff.wait()
-
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(serve_queries())
+        tasks.create_task(serve_queries(membership, CONFIG_EVENT_NAME, lambda: encode_signed(published, signer)))
         while True:
             latest = await read()
             is_newer = latest.version > published.version

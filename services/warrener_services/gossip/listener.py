@@ -6,35 +6,23 @@ The listener is the alert processor, if one is running. An outage is logged once
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
 
 import structlog
 
 from warrener_services.gossip.snapshot import MembershipEvent
 
 
-class HealthListener(Protocol):
-    """Receives health observations. Its methods must return immediately, without blocking."""
+class HealthListener:
+    """Receives health observations, and ignores them. The methods of a subclass must not block."""
 
     def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None:
         """Handle membership events."""
-        ...
 
     def on_unavailable(self, component: str, reason: str) -> None:
         """Handle a failure to reach `gossip`, `broker` or `store`. This is called repeatedly during an outage."""
-        ...
 
     def on_available(self, component: str) -> None:
         """Handle the observation that a component is reachable."""
-        ...
-
-
-class NullHealthListener:
-    """A listener that ignores all observations."""
-
-    def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None: ...
-    def on_unavailable(self, component: str, reason: str) -> None: ...
-    def on_available(self, component: str) -> None: ...
 
 
 log = structlog.get_logger(__name__)
@@ -43,9 +31,9 @@ log = structlog.get_logger(__name__)
 class OutageTracker:
     """Tracks the outage of one component that several tasks use. The outage ends when all of them have recovered."""
 
-    def __init__(self, component: str, listener: HealthListener | None = None) -> None:
+    def __init__(self, component: str, listener: HealthListener) -> None:
         self._component = component
-        self._listener = listener or NullHealthListener()
+        self._listener = listener
         self._failing_callers: set[str] = set()
         self._was_reached = False
 

@@ -29,7 +29,7 @@ from warrener.messages.base import MAX_NAMED_ITEMS, encode
 from warrener.messages.control import MemberInfo, MembershipUpdate
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.supervision import run_with_restarts
-from warrener_services.gossip.listener import HealthListener, NullHealthListener, OutageTracker
+from warrener_services.gossip.listener import HealthListener, OutageTracker
 from warrener_services.gossip.snapshot import (
     MembershipEvent,
     MembershipEventType,
@@ -176,9 +176,9 @@ class MembershipPublisher:
         self._initial_backoff_s = initial_backoff_s
         self._request_queue = get_control_queue(process_id, "heartbeat-request")
         self._buffer = MembershipUpdateBuffer()
-        self._listener = listener or NullHealthListener()
-        self._membership_outage = OutageTracker("gossip", listener)
-        self._broker_outage = OutageTracker("broker", listener)
+        self._listener = listener or HealthListener()
+        self._membership_outage = OutageTracker("gossip", self._listener)
+        self._broker_outage = OutageTracker("broker", self._listener)
 
     async def run(self) -> None:
         """Run until cancelled. Unpublished updates are then lost, which is harmless."""

@@ -20,7 +20,7 @@ from warrener.membership.base import Member, MembershipChange, MemberStatus
 from warrener.messages.base import decode, encode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener_services.gossip.listener import NullHealthListener, OutageTracker
+from warrener_services.gossip.listener import HealthListener, OutageTracker
 from warrener_services.gossip.publisher import MembershipPublisher, MembershipUpdateBuffer, PendingUpdate, encode_update
 
 A, B = Member("a", MemberStatus.ALIVE, "10.0.0.1:7946"), Member("b", MemberStatus.ALIVE, "10.0.0.2:7946", {"free": "1"})
@@ -79,7 +79,7 @@ class FlakyBroker(MemoryBroker):
         return await super().subscribe(queues, prefetch=prefetch)
 
 
-class RecordingListener(NullHealthListener):
+class RecordingListener(HealthListener):
     """Records each notification that a component became unavailable or available."""
 
     def __init__(self) -> None:

@@ -23,7 +23,6 @@ from warrener.scheduling.alerts import Alert, AlertKind, build_incident_key
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.retries import format_duration
 
-_PREDICTION_ALERT_KIND = AlertKind.DEADLINE_AT_RISK
 _PREDICTION_PAGE_SIZE = 200
 _MAX_PREDICTED_TASKS = 10_000
 """Larger runs are skipped, and one poll stops after this many tasks."""
@@ -68,9 +67,9 @@ class DeadlinePredictor:
         """Return new alerts, and resolutions for the alerts of runs that have finished."""
         found = [*self._iter_resolutions(tx)]
         runs = self._load_next_runs(tx, now)
-        latest = tx.alerts.get_latest([build_incident_key(_PREDICTION_ALERT_KIND, run.id) for run in runs])
+        latest = tx.alerts.get_latest([build_incident_key(AlertKind.DEADLINE_AT_RISK, run.id) for run in runs])
         means_s = {name: tx.run_times.get_means(name, _MAX_PREDICTED_TASKS) for name in {run.workflow for run in runs}}
-        for run in (item for item in runs if build_incident_key(_PREDICTION_ALERT_KIND, item.id) not in latest):
+        for run in (item for item in runs if build_incident_key(AlertKind.DEADLINE_AT_RISK, item.id) not in latest):
             with suppress(ValueError, OverflowError):  # The run's scheduler raises an alert for a corrupt row.
                 tasks = tx.overdue.get_unfinished_tasks(run.id)
                 if path := find_late_path(
@@ -94,12 +93,12 @@ class DeadlinePredictor:
         return chosen
 
     def _iter_resolutions(self, tx: Transaction) -> Iterator[Alert]:
-        rows = tx.alerts.list_unresolved(_PREDICTION_ALERT_KIND, _PREDICTION_PAGE_SIZE, self._incident_cursor)
+        rows = tx.alerts.list_unresolved(AlertKind.DEADLINE_AT_RISK, _PREDICTION_PAGE_SIZE, self._incident_cursor)
         self._incident_cursor = rows[-1].id if len(rows) == _PREDICTION_PAGE_SIZE else 0
         names = [RunId(row.alert.subject) for row in rows]
         finished = tx.runs.get_finished_flags(names) if names else {}
         yield from (
-            Alert(_PREDICTION_ALERT_KIND, run, f"Run {run} has ended.", resolved=True)
+            Alert(AlertKind.DEADLINE_AT_RISK, run, f"Run {run} has ended.", resolved=True)
             for run in names
             if finished.get(run, True)
         )
@@ -123,7 +122,7 @@ def _build_prediction_alert(run: RunRow, path: Sequence[RemainingTask], now: dat
         steps[_MAX_PATH_STEPS - 2 : -1] = [f"{len(steps) - _MAX_PATH_STEPS + 1:,} more"]
     late = sum((item.duration for item in path), now - last.deadline_at)
     return Alert(
-        _PREDICTION_ALERT_KIND,
+        AlertKind.DEADLINE_AT_RISK,
         run.id,
         f"Task {last.name} of {run.workflow} is due at {last.deadline_at:%Y-%m-%d %H:%M:%S} UTC, "
         f"and will probably be at least {_format_duration(late)} late.",
@@ -142,7 +141,6 @@ _PAGE_SIZE = 500
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _RESCAN_INTERVAL = timedelta(minutes=10)
 _STUCK_CHECK_INTERVAL = timedelta(minutes=1)
-TimedAlerts = list[tuple[Alert, datetime]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,26 +170,27 @@ class DelayMonitor:
         self._backlog_resolved: bool | None = None
         self._backlog_alerted_at: datetime | None = None
 
-    async def poll(self, now: datetime) -> TimedAlerts:
+    async def poll(self, now: datetime) -> list[tuple[Alert, datetime]]:
         """Return the current alerts and resolutions. Raise `StoreUnavailableError` if the database is unavailable."""
         found = await self._check_deadlines(now)
-        found += [(alert, now) for alert in await self._store.read(lambda tx: self._predictor.poll(tx, now))]
+        found += await self._store.read(lambda tx: self._predictor.poll(tx, now))
         found += await self._check_backlog(now)
         if self._stuck_checked_at is None or abs(now - self._stuck_checked_at) >= _STUCK_CHECK_INTERVAL:
             self._stuck_checked_at = now
-            found += await self._check_stuck_runs(now)
-        return found
+            stuck_since = now - self._thresholds().stuck
+            found += await self._find_newly_stuck(stuck_since, now) + await self._find_recovered_runs(stuck_since)
+        return [(alert, now) for alert in found]
 
-    async def _check_deadlines(self, now: datetime) -> TimedAlerts:
+    async def _check_deadlines(self, now: datetime) -> list[Alert]:
         if self._late_rescan_at is None or abs(now - self._late_rescan_at) >= _RESCAN_INTERVAL:
             # Periodically rescan from the start, because a task may have been written after its deadline had passed.
             self._late_cursor, self._late_rescan_at = (_EPOCH, "", 0), now
         tasks = await self._store.read(lambda tx: tx.overdue.list_overdue_tasks(self._late_cursor, now, _PAGE_SIZE))
         if tasks:
             self._late_cursor = (tasks[-1].deadline_at, tasks[-1].run, tasks[-1].n)
-        return [(_build_deadline_alert(task), now) for task in tasks]
+        return [_build_deadline_alert(task) for task in tasks]
 
-    async def _check_backlog(self, now: datetime) -> TimedAlerts:
+    async def _check_backlog(self, now: datetime) -> list[Alert]:
         threshold = self._thresholds().backlog
         limit = threshold + 1
 
@@ -204,17 +203,13 @@ class DelayMonitor:
             if self._backlog_alerted_at is not None and abs(now - self._backlog_alerted_at) < _RESCAN_INTERVAL:
                 return []
             self._backlog_alerted_at, self._backlog_resolved = now, False
-            return [(_build_backlog_alert(threshold), now)]
+            return [_build_backlog_alert(threshold)]
         if 2 * number <= threshold and self._backlog_resolved is not True:
             self._backlog_alerted_at, self._backlog_resolved = None, True
-            return [(Alert(AlertKind.BACKLOG, "all", f"{number:,} tasks and runs are waiting.", resolved=True), now)]
+            return [Alert(AlertKind.BACKLOG, "all", f"{number:,} tasks and runs are waiting.", resolved=True)]
         return []
 
-    async def _check_stuck_runs(self, now: datetime) -> TimedAlerts:
-        before = now - self._thresholds().stuck
-        return await self._find_newly_stuck(before, now) + await self._find_recovered_runs(before, now)
-
-    async def _find_newly_stuck(self, before: datetime, now: datetime) -> TimedAlerts:
+    async def _find_newly_stuck(self, before: datetime, now: datetime) -> list[Alert]:
         page = await self._store.read(
             lambda tx: tx.overdue.list_unfinished_runs(self._open_runs_cursor, before, _PAGE_SIZE)
         )
@@ -224,9 +219,9 @@ class DelayMonitor:
         }
         latest = await self._store.read(lambda tx: tx.alerts.get_latest(stuck))
         running = {incident for incident, row in latest.items() if row.resolved_at is None}
-        return [(_build_stuck_alert(run, now), now) for incident, run in stuck.items() if incident not in running]
+        return [_build_stuck_alert(run, now) for incident, run in stuck.items() if incident not in running]
 
-    async def _find_recovered_runs(self, before: datetime, now: datetime) -> TimedAlerts:
+    async def _find_recovered_runs(self, before: datetime) -> list[Alert]:
         """Return resolutions for runs that are no longer stuck. Each call checks one page of the open incidents."""
 
         def query(tx: Transaction) -> tuple[Sequence[AlertRow], Mapping[str, UnfinishedRun]]:
@@ -235,12 +230,12 @@ class DelayMonitor:
 
         rows, open_runs = await self._store.read(query)
         self._incident_cursor = rows[-1].id if len(rows) == _PAGE_SIZE else 0
-        found: TimedAlerts = []
+        found: list[Alert] = []
         for name in (row.alert.subject for row in rows):
             run = open_runs.get(name)
             if run is None or run.last_activity_at > before:
                 text = "has ended" if run is None else "is making progress again"
-                found.append((Alert(AlertKind.RUN_STUCK, name, f"Run {name} {text}.", resolved=True), now))
+                found.append(Alert(AlertKind.RUN_STUCK, name, f"Run {name} {text}.", resolved=True))
         return found
 
 

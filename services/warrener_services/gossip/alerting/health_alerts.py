@@ -49,14 +49,14 @@ class MemberAlerts:
                 self._departed[member.name] = change
                 yield from self._handle_failure(member, now)
             case MembershipEventType.LEFT:
-                yield _build_failed_resolution(member, "was removed from the pool")
+                yield _build_member_alert(AlertKind.MEMBER_FAILED, member, "was removed from the pool", resolved=True)
                 if self._departed.get(member.name) is not MembershipEventType.FAILED:
                     yield _build_left_alert(member)
                 self._departed[member.name] = change
             case MembershipEventType.JOINED | MembershipEventType.RECOVERED:
                 self._departed.pop(member.name, None)
-                yield _build_failed_resolution(member, "is back")
-                yield _build_left_resolution(member)
+                yield _build_member_alert(AlertKind.MEMBER_FAILED, member, "is back", resolved=True)
+                yield _build_member_alert(AlertKind.MEMBER_LEFT, member, "rejoined the pool", resolved=True)
             # The local agent may have restarted, so this says nothing about the member.
             case MembershipEventType.FORGOTTEN:
                 if member.name not in self._flapping:
@@ -109,18 +109,10 @@ def _build_failed_alert(member: Member) -> Alert:
     )  # fmt: skip
 
 
-def _build_failed_resolution(member: Member, text: str) -> Alert:
-    return _build_member_alert(AlertKind.MEMBER_FAILED, member, text, resolved=True)
-
-
 def _build_left_alert(member: Member) -> Alert:
     return _build_member_alert(
         AlertKind.MEMBER_LEFT, member, "left the pool gracefully", cause="Its Serf agent was told to leave."
     )
-
-
-def _build_left_resolution(member: Member) -> Alert:
-    return _build_member_alert(AlertKind.MEMBER_LEFT, member, "rejoined the pool", resolved=True)
 
 
 def _build_flapping_alert(member: Member) -> Alert:

@@ -20,7 +20,6 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from datetime import datetime
 from itertools import chain, islice
 from random import Random
@@ -62,65 +61,49 @@ _PREFETCH = 100
 _MAX_BUFFERED_INCIDENTS = 10_000
 
 
-@dataclass(frozen=True, slots=True)
-class AlertProcessorConfig:
-    """The configuration of an alert processor.
-
-    Attributes:
-        delays: Returns the current thresholds for delay alerts.
-        lease_s: How long a claimed notification may show no progress before another processor takes it over. This must
-            be longer than sending can take.
-        shards: The number of shards to create if the database is new.
-    """
-
-    delays: Callable[[], DelayThresholds] = DelayThresholds
-    lease_s: float = 120.0
-    shards: int = 64
-
-
-@dataclass(frozen=True, slots=True)
-class AlertProcessorDependencies:
-    """The dependencies of an alert processor. `process_id` identifies the process."""
-
-    store: Store
-    broker: Broker
-    clock: DatabaseSyncedClock
-    rng: Random
-    process_id: str
-
-
-class AlertProcessor:
+class AlertProcessor(HealthListener):
     """The alert processor of one gossip service. It buffers local alerts in memory, so that callers never block."""
 
     def __init__(
         self,
-        dependencies: AlertProcessorDependencies,
         routes: AlertRouter,
         channels: NotificationChannels,
-        outages: OutageAlerts,
-        config: AlertProcessorConfig,
+        *,
+        store: Store,
+        broker: Broker,
+        clock: DatabaseSyncedClock,
+        rng: Random,
+        process_id: str,
+        host: str,
+        shards: int,
+        get_thresholds: Callable[[], DelayThresholds] = DelayThresholds,
+        lease_s: float = 120.0,
     ) -> None:
-        store, clock, process_id = dependencies.store, dependencies.clock, dependencies.process_id
-        self._broker, self._clock, self._rng, self._process_id = (
-            dependencies.broker,
-            clock,
-            dependencies.rng,
-            process_id,
-        )
+        """Create a processor.
+
+        Args:
+            routes: Decides where each alert goes.
+            channels: Delivers the notifications.
+            store: The database.
+            broker: The broker, from which the alerts of services without database access arrive.
+            clock: The clock, which the processor synchronizes with that of the database.
+            rng: The source of randomness.
+            process_id: A name that is unique to this process.
+            host: The name of this host, for the alerts about components that it cannot reach.
+            shards: The number of shards to create if the database is new.
+            get_thresholds: Returns the current thresholds for delay alerts.
+            lease_s: How long a claimed notification may show no progress before another processor takes it over. This
+                must be longer than sending can take.
+        """
+        self._routes, self._broker, self._clock, self._rng, self._shards = routes, broker, clock, rng, shards
         self._store = RetryingStore(store, self)
-        self._routes = routes
         self._sender = NotificationSender(
-            store=self._store,
-            clock=clock,
-            process_id=process_id,
-            routes=routes,
-            channels=channels,
-            lease_s=config.lease_s,
+            store=self._store, clock=clock, process_id=process_id, routes=routes, channels=channels, lease_s=lease_s
         )
         self._fallback_sender = FallbackNotificationSender(channels=channels, routes=routes, process_id=process_id)
-        self._outages, self._config = outages, config
+        self._outages = OutageAlerts(get_monitored_components(host))
         self._members = MemberAlerts()
-        self._delays = DelayMonitor(store, config.delays)
+        self._delays = DelayMonitor(store, get_thresholds)
         # The alerts that are not in the database yet, keyed by incident.
         self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}
         self._has_local_alerts, self._has_unprocessed = asyncio.Event(), asyncio.Event()
@@ -169,7 +152,7 @@ class AlertProcessor:
             tasks.create_task(self._start_after_store_opens(tasks))
 
     async def _start_after_store_opens(self, tasks: asyncio.TaskGroup) -> None:
-        await self._store.open(shards=self._config.shards)
+        await self._store.open(shards=self._shards)
         await self._clock.sync_with_retry()
         tasks.create_task(run_with_restarts("database clock sync", self._clock.sync_forever))
         for part, work in {
@@ -354,15 +337,17 @@ async def run_alert_processor(
         yield None
         return
     async with open_store(settings.store_url) as store:
-        clock = DatabaseSyncedClock(SystemClock(), store.now)
         processor = AlertProcessor(
-            AlertProcessorDependencies(store, broker, clock, rng, process_id),
             routes,
             NotificationChannels(servers, webhooks),
-            OutageAlerts(get_monitored_components(settings.host)),
-            AlertProcessorConfig(
-                lambda: _build_delay_thresholds(get_effective_settings(settings)), shards=settings.shards
-            ),
+            store=store,
+            broker=broker,
+            clock=DatabaseSyncedClock(SystemClock(), store.now),
+            rng=rng,
+            process_id=process_id,
+            host=settings.host,
+            shards=settings.shards,
+            get_thresholds=lambda: _build_delay_thresholds(get_effective_settings(settings)),
         )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(processor.run())

@@ -30,8 +30,7 @@ from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
 from warrener_services.gossip.alerting.grouping import NotificationContent
-from warrener_services.gossip.alerting.health_alerts import OutageAlerts, get_monitored_components
-from warrener_services.gossip.alerting.processor import AlertProcessor, AlertProcessorConfig, AlertProcessorDependencies
+from warrener_services.gossip.alerting.processor import AlertProcessor
 from warrener_services.gossip.alerting.routes import load_alert_router
 from warrener_services.gossip.alerting.smtp import SendResult, SendStatus
 
@@ -96,10 +95,16 @@ class AlertingTestbed:
         own.ahead_s = ahead.total_seconds()
         clock = DatabaseSyncedClock(own, self.time_of_day)
         return AlertProcessor(
-            AlertProcessorDependencies(store or self.store, self.broker, clock, Random(who), who), routes,
+            routes,
             NotificationChannels(self.post, WebhookSender(settings, routes.webhooks)),  # type: ignore[arg-type]
-            OutageAlerts(get_monitored_components("here")), AlertProcessorConfig(shards=4),
-        )  # fmt: skip
+            store=store or self.store,
+            broker=self.broker,
+            clock=clock,
+            rng=Random(who),
+            process_id=who,
+            host="here",
+            shards=4,
+        )
 
     @asynccontextmanager
     async def working(self, *processors: AlertProcessor) -> AsyncIterator[None]:
