@@ -146,7 +146,7 @@ async def test_key_mismatch_is_logged_on_both_sides(tmp_path):
             run_agent(plan(tmp_path / "1"), timeouts=QUICK) as agent,
             run_agent(plan(tmp_path / "2", key=OTHER_KEY, seeds=(where(agent),)), timeouts=QUICK),
         ):
-            for problem in ("key", "stranger"):
+            for problem in ("key", "foreign-agent"):
                 await wait_until(lambda problem=problem: any(line.get("problem") == problem for line in logs))
     assert "WARRENER_GOSSIP_KEY" in str(logs)
     assert KEY.hex() not in str(logs)

@@ -7,7 +7,7 @@ warrener.reports       direct  <shard>                                    report
                                submissions, alerts,                       <routing key>
                                worker-replies.<worker>
 warrener.events        topic   runs, tasks                                any queue that a subscriber binds
-                               watch.<project>.<subscription>             <routing key>
+                               subscriptions.<project>.<name>             <routing key>
 warrener.control       topic   heartbeat, heartbeat-request, wake,        the control queue of each scheduler, worker,
                                demand, member, autoscaler,                gossip service, gateway and autoscaler
                                full-log, full-log.<token>,
@@ -117,7 +117,7 @@ def get_ingest_queue(source: str) -> QueueDeclaration:
 
 def get_subscription_queue(project: str, subscription: str) -> QueueDeclaration:
     """Return the queue of a subscription. When it is full, further events wait in the database."""
-    name = f"watch.{project}.{subscription}"
+    name = f"subscriptions.{project}.{subscription}"
     return QueueDeclaration(
         name, [(EVENTS_EXCHANGE, name)], max_length=10_000, max_bytes=64 * 1024 * 1024, rejects_when_full=True
     )

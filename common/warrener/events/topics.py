@@ -12,7 +12,7 @@ AWAITS_WAIT, CACHE_WAIT, DEFERRED_WAIT = WAIT_TYPES = ("awaits", "cache", "answe
 
 
 def format_topic(
-    topic_type: Literal["data", "event", "runs", "jobs", "trigger", "watch"], project: str, name: str
+    topic_type: Literal["data", "event", "runs", "jobs", "trigger", "subscription"], project: str, name: str
 ) -> str:
     """Return the name of a topic that belongs to a project."""
     return f"{topic_type}:{project}/{name}"

@@ -15,7 +15,7 @@ from warrener_services.gossip.snapshot import MembershipEvent
 class HealthListener:
     """Receives health observations, and ignores them. The methods of a subclass must not block."""
 
-    def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None:
+    def on_member_changes(self, events: Sequence[MembershipEvent]) -> None:
         """Handle membership events."""
 
     def on_unavailable(self, component: str, reason: str) -> None:

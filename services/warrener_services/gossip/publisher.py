@@ -69,14 +69,14 @@ class MembershipUpdateBuffer:
 
     def apply_change(self, change: MembershipChange) -> tuple[MembershipEvent, ...]:
         """Apply a membership change, and return the resulting events."""
-        self.snapshot, notices = apply_membership_change(self.snapshot, change)
-        self._changed.update({notice.member.name: notice.member for notice in notices})
+        self.snapshot, events = apply_membership_change(self.snapshot, change)
+        self._changed.update({event.member.name: event.member for event in events})
         if change.is_snapshot:
             self._is_current = True
             self._snapshot_due = True
         if self._snapshot_due or self._changed:
             self._due.set()
-        return notices
+        return events
 
     def mark_stale(self) -> None:
         """Stop publishing until Serf is available again, so that an outdated list is not mistaken for a current one."""
@@ -209,13 +209,13 @@ class MembershipPublisher:
     def _handle_change(self, change: MembershipChange) -> None:
         buffer = self._buffer
         was_stale, knew_members = not buffer.is_current, bool(buffer.snapshot.members)
-        notices = buffer.apply_change(change)
-        self._listener.on_member_changes(notices)
+        events = buffer.apply_change(change)
+        self._listener.on_member_changes(events)
         if was_stale:
             log.info("received the member list from Serf", members=len(buffer.snapshot.members))
-        for notice in notices:
-            if knew_members and notice.type is not MembershipEventType.UPDATED:
-                log.info("a member's state changed", member=notice.member.name, change=notice.type.value)
+        for event in events:
+            if knew_members and event.type is not MembershipEventType.UPDATED:
+                log.info("a member's state changed", member=event.member.name, change=event.type.value)
 
     async def _publish_updates(self) -> None:
         backoff = self._create_backoff()

@@ -26,9 +26,9 @@ class MembershipEventType(StrEnum):
     JOINED = "joined"
     FAILED = "failed"
     LEFT = "left"
-    RECOVERED = "back"
+    RECOVERED = "recovered"
     FORGOTTEN = "forgotten"  # The member is missing from a full snapshot.
-    UPDATED = "tags"  # The member's tags or address changed, or it started leaving. It remains up or down as before.
+    UPDATED = "updated"  # The member's tags or address changed, or it started leaving. It remains up or down as before.
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,7 +36,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import callbacks, consumers, ingestion, subscriptions
 from warrener_services.gateway.routes import cache, datasets, events
 
-SUBSCRIPTION_TOPIC = "watch:default/all"
+SUBSCRIPTION_TOPIC = "subscription:default/all"
 _CALL = {"call": {"function": "app.f"}}
 DEBOUNCE_S = 20
 _DEFERS = {"call": {"function": "app.f", "args": {"token": "{{ defer_token }}"}}, "defer": {"timeout": "1d"}}

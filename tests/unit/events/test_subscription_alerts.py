@@ -22,7 +22,7 @@ def push(events_harness: EventsHarness, *, broker_is_up: bool) -> None:
             gateway.broker = broker
             if not broker_is_up:
                 await broker.close()
-            await push_page(gateway, RestrictedHttpClient(), "watch:default/all")
+            await push_page(gateway, RestrictedHttpClient(), "subscription:default/all")
             if broker_is_up:
                 subscription = await broker.subscribe([get_subscription_queue("default", "all")], prefetch=1)
                 assert [delivery.kind for delivery in await subscription.receive(1)] == [EVENT_PAGE_KIND]
@@ -38,9 +38,9 @@ def test_alerts_resolve_when_push_succeeds_or_subscription_is_removed(
     for _ in range(6):
         push(events_harness, broker_is_up=False)
         events_harness.advance_and_settle(hours=5.5)
-    assert [over for _, over in events_harness.list_alerts("watcher-down")] == [False, False]
+    assert [over for _, over in events_harness.list_alerts("subscriber-down")] == [False, False]
     events_harness.client.unsubscribe("all") if is_removed else push(events_harness, broker_is_up=True)
-    assert [over for _, over in events_harness.list_alerts("watcher-down")][-2:] == [True, True]
+    assert [over for _, over in events_harness.list_alerts("subscriber-down")][-2:] == [True, True]
 
 
 def test_lost_events_alert_resolves_after_day_long_gateway_outage(events_harness: EventsHarness) -> None:
@@ -49,4 +49,4 @@ def test_lost_events_alert_resolves_after_day_long_gateway_outage(events_harness
     events_harness.advance_and_settle(hours=26)
     push(events_harness, broker_is_up=True)
     push(events_harness, broker_is_up=True)
-    assert [over for _, over in events_harness.list_alerts("watcher-down")] == [False, True]
+    assert [over for _, over in events_harness.list_alerts("subscriber-down")] == [False, True]

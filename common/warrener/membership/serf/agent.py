@@ -49,7 +49,7 @@ class AgentProblemKind(StrEnum):
     """The kinds of problems that can be recognized in a Serf agent's log."""
 
     KEY = "key"  # This host and another member have different gossip keys.
-    STRANGER = "stranger"  # An agent without this pool's key is trying to connect.
+    FOREIGN_AGENT = "foreign-agent"  # An agent without this pool's key is trying to connect.
     SEED = "seed"  # A seed is unreachable.
     PORT = "port"  # The port is in use or not permitted.
     ADDRESS = "address"  # The bind address does not belong to this host.
@@ -69,8 +69,8 @@ class AgentProblem:
 _SAME_KEY_HINT = "the file of WARRENER_GOSSIP_KEY (gossip.key) must have the same content on every host of the pool"
 
 _LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple(
-    (re.compile(pattern), trouble, sentence)
-    for pattern, trouble, sentence in (
+    (re.compile(pattern), kind, template)
+    for pattern, kind, template in (
         (
             r"Failed to join (\S+): (?:No installed keys could decrypt|Remote state is encrypted)",
             AgentProblemKind.KEY,
@@ -96,12 +96,12 @@ _LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple
         ),
         (
             r"No installed keys could decrypt the message from=(\S+?)(?::\d+)?$",
-            AgentProblemKind.STRANGER,
+            AgentProblemKind.FOREIGN_AGENT,
             f"an agent at {{0}} uses a different gossip key than this host: {_SAME_KEY_HINT}",
         ),
         (
             r"remote state is not encrypted from=(\S+?)(?::\d+)?$",
-            AgentProblemKind.STRANGER,
+            AgentProblemKind.FOREIGN_AGENT,
             f"an agent at {{0}} was rejected because it does not use encryption: {_SAME_KEY_HINT}",
         ),
         (

@@ -60,7 +60,7 @@ def set_subscription(
     dataset: Annotated[list[str] | None, typer.Option(help="Only versions of this data set.")] = None,
     webhook: Annotated[str | None, typer.Option(metavar="URL", help="POST the events to this URL.")] = None,
     secret: Annotated[str | None, typer.Option(help="The gateway's secret://NAME for signing webhooks.")] = None,
-    amqp: Annotated[bool, typer.Option("--amqp", help="Publish them to the queue watch.PROJECT.NAME.")] = False,
+    amqp: Annotated[bool, typer.Option("--amqp", help="Publish them to the queue subscriptions.PROJECT.NAME.")] = False,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:

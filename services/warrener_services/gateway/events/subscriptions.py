@@ -254,7 +254,7 @@ def _build_alert(row: SubscriptionRow, message: str, incident: str = "", *, reso
         f"warrener events subscriptions list --project {row.project}",
     )
     return Alert(
-        AlertKind.WATCHER_DOWN,
+        AlertKind.SUBSCRIBER_DOWN,
         row.name + incident,
         text,
         suggested_command=suggested_command,

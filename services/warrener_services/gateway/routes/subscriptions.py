@@ -41,7 +41,7 @@ async def subscribe(
     if request.amqp:
         await gateway.broker.declare([get_subscription_queue(project, name)])
     row = await gateway.write_journal(
-        lambda journal: subscriptions.subscribe(journal, project, format_topic("watch", project, name), request)
+        lambda journal: subscriptions.subscribe(journal, project, format_topic("subscription", project, name), request)
     )
     gateway.streams.changed.set()
     await asyncio.sleep(PROPAGATION_DELAY_S)
@@ -52,7 +52,7 @@ async def subscribe(
 async def unsubscribe(name: NameText, project: ProjectDep, gateway: GatewayDep) -> AffectedCountResponse:
     """Delete a subscription, so that no more events are recorded for it. Its queue is not deleted from the broker."""
     await gateway.write_journal(
-        lambda journal: subscriptions.unsubscribe(format_topic("watch", project, name), journal)
+        lambda journal: subscriptions.unsubscribe(format_topic("subscription", project, name), journal)
     )
     gateway.streams.changed.set()
     return AffectedCountResponse(count=1)
@@ -74,7 +74,7 @@ async def poll_events(
 
     Status 409 means that some of the events after that offset have already expired.
     """
-    return await subscriptions.poll_event_page(gateway, format_topic("watch", project, name), after, wait_s)
+    return await subscriptions.poll_event_page(gateway, format_topic("subscription", project, name), after, wait_s)
 
 
 @router.get("/subscriptions/{name}/stream", summary="Stream a subscription's events", response_class=StreamingResponse)
@@ -86,7 +86,7 @@ async def stream_events(
 
     Each event's ID is its offset, so a client can resume the stream with the `Last-Event-ID` header.
     """
-    topic_name = format_topic("watch", project, name)
+    topic_name = format_topic("subscription", project, name)
     first = await subscriptions.poll_event_page(
         gateway, topic_name, after if last_event_id is None else last_event_id, 0
     )

@@ -34,7 +34,7 @@ def classify_http_status(status: int) -> SendStatus:
     """Map an HTTP status to a send status. A redirect counts as a rejection, because it is not the configured URL."""
     if 200 <= status < 300:  # noqa: PLR2004 - HTTP
         return "sent"
-    return "again" if status >= 500 or status in _RETRYABLE_STATUSES else "refused"  # noqa: PLR2004 - HTTP
+    return "retry" if status >= 500 or status in _RETRYABLE_STATUSES else "refused"  # noqa: PLR2004 - HTTP
 
 
 class WebhookSender:
@@ -61,7 +61,7 @@ class WebhookSender:
         except (httpx.HTTPError, httpx.InvalidURL, InvalidSettingsError) as error:
             reason = redact_secrets(to_single_line(str(error).replace(url, name) or type(error).__name__, 200))
             never_sent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, InvalidSettingsError))
-            return SendResult("again" if never_sent else "unclear", f"{name}: {reason}")
+            return SendResult("retry" if never_sent else "unconfirmed", f"{name}: {reason}")
         status = classify_http_status(response.status_code)
         template = "accepted ({})" if status == "sent" else "returned status {}"
         return SendResult(status, f"{name}: {template.format(response.status_code)}")
@@ -93,7 +93,7 @@ class NotificationChannels:
             return await self._send(notification)
         except Exception as error:
             log.exception("cannot send notification", notification=notification.row.token)
-            return SendResult("unclear", f"internal error in Warrener: {error}")
+            return SendResult("unconfirmed", f"internal error in Warrener: {error}")
 
     async def _send(self, notification: LoadedNotification) -> SendResult:
         channel, _, to = notification.row.destination.partition(":")

@@ -46,7 +46,7 @@ class NotificationContent:
     """The content of a notification: the IDs of the first incidents that started or ended, and counts by kind."""
 
     raised: list[int] = field(default_factory=list)
-    over: list[int] = field(default_factory=list)
+    resolved: list[int] = field(default_factory=list)
     # For each alert kind, the numbers of incidents that started and that ended.
     counts: dict[str, list[int]] = field(default_factory=dict)
     code: str = ""  # The code for confirming an owner's address, which is sent instead of alerts.
@@ -55,20 +55,20 @@ class NotificationContent:
         """Add the start or the resolution of an incident."""
         counts = self.counts.setdefault(change.row.alert.kind, [0, 0])
         counts[change.resolved] += 1
-        listed = self.over if change.resolved else self.raised
+        listed = self.resolved if change.resolved else self.raised
         if len(listed) < MAX_LISTED_ALERTS:
             listed.append(change.row.id)
 
     @property
     def raised_count(self) -> int:
-        return sum(began for began, _ in self.counts.values())
+        return sum(raised for raised, _ in self.counts.values())
 
     @property
     def resolved_count(self) -> int:
         return sum(ended for _, ended in self.counts.values())
 
     def to_json(self) -> str:
-        return dump_json({"raised": self.raised, "over": self.over, "counts": self.counts})
+        return dump_json({"raised": self.raised, "resolved": self.resolved, "counts": self.counts})
 
     @classmethod
     def from_json(cls, text: str) -> NotificationContent:

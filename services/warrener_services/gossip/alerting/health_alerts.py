@@ -38,10 +38,10 @@ class MemberAlerts:
         self._failures: dict[str, deque[datetime]] = defaultdict(lambda: deque(maxlen=FLAP_THRESHOLD))
         self._flapping: dict[str, Member] = {}
 
-    def handle_changes(self, notices: Iterable[MembershipEvent], now: datetime) -> list[Alert]:
+    def handle_changes(self, events: Iterable[MembershipEvent], now: datetime) -> list[Alert]:
         """Return the alerts and resolutions that these membership events cause."""
-        hosts = (notice for notice in notices if QUERY_ONLY_TAG not in notice.member.tags)
-        return [alert for notice in hosts for alert in self._handle_change(notice.type, notice.member, now)]
+        hosts = (event for event in events if QUERY_ONLY_TAG not in event.member.tags)
+        return [alert for event in hosts for alert in self._handle_change(event.type, event.member, now)]
 
     def _handle_change(self, change: MembershipEventType, member: Member, now: datetime) -> Iterator[Alert]:
         match change:

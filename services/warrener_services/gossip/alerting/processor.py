@@ -126,9 +126,9 @@ class AlertProcessor(HealthListener):
             waiting.append((alert, at))  # The last two changes of an incident are enough to determine its state.
         self._has_local_alerts.set()
 
-    def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None:
+    def on_member_changes(self, events: Sequence[MembershipEvent]) -> None:
         """Raise the alerts that these membership events cause."""
-        for alert in self._members.handle_changes(notices, self._clock.local_now()):
+        for alert in self._members.handle_changes(events, self._clock.local_now()):
             self.raise_alert(alert)
 
     def on_unavailable(self, component: str, reason: str) -> None:

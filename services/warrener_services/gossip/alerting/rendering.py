@@ -63,7 +63,7 @@ class LoadedNotification:
     @property
     def omitted_count(self) -> int:
         return max(0, self.content.raised_count - len(self.content.raised)) + max(
-            0, self.content.resolved_count - len(self.content.over)
+            0, self.content.resolved_count - len(self.content.resolved)
         )
 
     @property
@@ -77,7 +77,7 @@ class LoadedNotification:
 
 def list_alert_ids(content: NotificationContent) -> list[int]:
     """Return the distinct IDs of the alerts that a notification lists."""
-    return list(dict.fromkeys([*content.raised, *content.over]))
+    return list(dict.fromkeys([*content.raised, *content.resolved]))
 
 
 # Text and HTML
@@ -90,20 +90,20 @@ def format_headline(notification: LoadedNotification) -> str:
     row = notification.single_alert
     if row is None:
         return ", ".join(_format_counts(notification.content)) or "nothing"
-    rule = get_alert_kind_info(row.alert.kind)
-    state = f" ({rule.resolved})" if _is_resolved(row) else ""
+    labels = get_alert_kind_info(row.alert.kind)
+    state = f" ({labels.resolved})" if _is_resolved(row) else ""
     site = f", site {row.alert.site}" if row.alert.site else ""
-    return f"{rule.singular[0].upper()}{rule.singular[1:]}: {row.alert.subject}{state}{site}"
+    return f"{labels.singular[0].upper()}{labels.singular[1:]}: {row.alert.subject}{state}{site}"
 
 
 def _format_counts(content: NotificationContent) -> Iterator[str]:
-    for kind, (began, ended) in sorted(content.counts.items(), key=lambda item: -sum(item[1])):
-        rule = get_alert_kind_info(kind)
-        if began:
-            over = f" ({ended:,} {rule.resolved})" if ended else ""
-            yield f"{began:,} {rule.singular if began == 1 else rule.plural}{over}"
+    for kind, (raised, ended) in sorted(content.counts.items(), key=lambda item: -sum(item[1])):
+        labels = get_alert_kind_info(kind)
+        if raised:
+            suffix = f" ({ended:,} {labels.resolved})" if ended else ""
+            yield f"{raised:,} {labels.singular if raised == 1 else labels.plural}{suffix}"
         elif ended:
-            yield f"{ended:,} {rule.resolved} ({rule.singular if ended == 1 else rule.plural})"
+            yield f"{ended:,} {labels.resolved} ({labels.singular if ended == 1 else labels.plural})"
 
 
 def _is_resolved(row: AlertRow) -> bool:
@@ -138,9 +138,10 @@ def _list_details(row: AlertRow) -> list[tuple[str, str]]:
 
 
 def _format_label(row: AlertRow) -> str:
-    rule = get_alert_kind_info(row.alert.kind)
+    labels = get_alert_kind_info(row.alert.kind)
     return (
-        f"{'RESOLVED' if _is_resolved(row) else str(row.alert.severity).upper()}  {rule.singular}: {row.alert.subject}"
+        f"{'RESOLVED' if _is_resolved(row) else str(row.alert.severity).upper()}  {labels.singular}: "
+        f"{row.alert.subject}"
     )
 
 
@@ -272,10 +273,13 @@ def build_webhook_payload(notification: LoadedNotification) -> dict[str, Any]:
         "id": notification.row.token,
         "headline": format_headline(notification),
         "severity": str(notification.severity),
-        "counts": {kind: {"began": began, "over": over} for kind, (began, over) in notification.content.counts.items()},
+        "counts": {
+            kind: {"raised": raised, "resolved": resolved}
+            for kind, (raised, resolved) in notification.content.counts.items()
+        },
         "alerts": [
             {
-                "number": row.id,
+                "id": row.id,
                 "kind": row.alert.kind,
                 "subject": row.alert.subject,
                 "severity": str(row.alert.severity),
@@ -291,5 +295,5 @@ def build_webhook_payload(notification: LoadedNotification) -> dict[str, Any]:
             }
             for row in notification.alert_rows
         ],
-        "more": notification.omitted_count,
+        "omitted": notification.omitted_count,
     }

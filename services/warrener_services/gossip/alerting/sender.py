@@ -205,7 +205,7 @@ class NotificationSender:
         except ValueError as error:
             log.error("cannot parse notification", notification=notification.token, reason=str(error))
             return LoadedNotification(notification, NotificationContent(), ()), SendResult(
-                "unclear", "this version of Warrener cannot parse the notification"
+                "unconfirmed", "this version of Warrener cannot parse the notification"
             )
         loaded = LoadedNotification(notification, content, ())
         try:
@@ -215,10 +215,10 @@ class NotificationSender:
                 now = self._clock.now()
                 # The notification was due before the quiet hours began, but no processor was running then.
                 if notification.tries == 1 and self._get_next_allowed_time(loaded, now) > now:
-                    return loaded, SendResult("again", "quiet hours")
+                    return loaded, SendResult("retry", "quiet hours")
                 return loaded, await self._channels.send(loaded)
         except TimeoutError:
-            return loaded, SendResult("unclear", f"sending timed out after {_SEND_TIMEOUT_S:g} s")
+            return loaded, SendResult("unconfirmed", f"sending timed out after {_SEND_TIMEOUT_S:g} s")
 
     def _write_outcome(self, tx: Transaction, loaded: LoadedNotification, result: SendResult, now: datetime) -> None:
         notification = loaded.row
@@ -233,7 +233,7 @@ class NotificationSender:
             # If no server accepted the notification, later alerts can still be added to it. A rejected notification
             # stays unchanged, because its content may be the cause.
             tx.notifications.reschedule(
-                notification, again_at, _format_outcome(result), sealed=result.status != "again"
+                notification, again_at, _format_outcome(result), sealed=result.status != "retry"
             )
 
     def _get_next_allowed_time(self, loaded: LoadedNotification, moment: datetime) -> datetime:
@@ -251,7 +251,12 @@ def _format_outcome(result: SendResult) -> str:
     return f"{_STATUS_LABELS[result.status]}: {result.detail}"
 
 
-_STATUS_LABELS = {"sent": "sent", "again": "pending", "unclear": "unconfirmed, will be resent", "refused": "refused"}
+_STATUS_LABELS = {
+    "sent": "sent",
+    "retry": "pending",
+    "unconfirmed": "unconfirmed, will be resent",
+    "refused": "refused",
+}
 
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -288,7 +293,7 @@ class FallbackNotificationSender:
     ) -> None:
         result = await self._channels.send(loaded)
         log.warning("notification delivery without the database", to=destination.address, outcome=result.detail)
-        if result.status == "again":
+        if result.status == "retry":
             state.tries += 1
             state.not_before = now + get_retry_delay(state.tries)
         else:

@@ -1,6 +1,6 @@
 """Send email through the first configured SMTP server that accepts it. TLS is required except on the local host.
 
-Every failure is reported in plain language with the server's name. After an `unclear` failure, the server may have
+Every failure is reported in plain language with the server's name. After an `unconfirmed` failure, the server may have
 accepted the email anyway, so only an identical email may be sent again.
 """
 
@@ -32,7 +32,7 @@ _QUIT_TIMEOUT_S = 2.0
 _PORTS = {"smtp": 587, "smtps": 465, "plain": 25}
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _MAX_ERROR_CHARS = 200
-SendStatus = Literal["sent", "again", "unclear", "refused"]
+SendStatus = Literal["sent", "retry", "unconfirmed", "refused"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class SmtpServer:
 class SendResult:
     """The result of trying to send a notification.
 
-    `status` is `sent`, `again` (no server accepted it, so retry), `unclear` (a server may have accepted it) or
+    `status` is `sent`, `retry` (no server accepted it), `unconfirmed` (a server may have accepted it) or
     `refused` (it was rejected permanently).
     """
 
@@ -148,7 +148,7 @@ class SmtpSender:
     async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
         """Send an email, trying the servers in turn."""
         if not self._servers:
-            return SendResult("again", "no mail server is set: WARRENER_MAIL_SERVERS")
+            return SendResult("retry", "no mail server is set: WARRENER_MAIL_SERVERS")
         raw, name = mail.as_bytes(), str(mail["Message-ID"])
         # First try the server that may already have accepted this email, because only that server knows its Message-ID.
         preferred = self._unconfirmed.get(name)
@@ -159,7 +159,7 @@ class SmtpSender:
             result = await self._try_server(server, raw, recipient, timeout_s=_SEND_TIMEOUT_S)
             details.append(result.detail)
             statuses.append(result.status)
-            if result.status == "unclear":
+            if result.status == "unconfirmed":
                 break  # Trying another server could deliver the email twice.
             del self._unconfirmed[name]
             if result.status == "sent":
@@ -194,7 +194,7 @@ class SmtpSender:
             return SendResult("sent", f"{server}: {detail}")
         except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettingsError) as error:
             if progress.status == "refused" and not _is_permanent(error):
-                progress.status = "again"
+                progress.status = "retry"
             reason = _describe_error(error, server, progress)
             return SendResult(progress.status, f"{server}: {reason}")
         finally:
@@ -221,12 +221,12 @@ class SmtpSender:
             return f"accepts email from {self.sender}"
         progress.step, progress.status = "recipient", "refused"
         await client.rcpt(recipient)
-        progress.step, progress.status = "mail", "unclear"
+        progress.step, progress.status = "mail", "unconfirmed"
         try:
             response = await client.data(raw)
         except aiosmtplib.SMTPDataError as error:
             # The server responded with an error, so it has not accepted the email.
-            progress.status = "refused" if _is_permanent(error) else "again"
+            progress.status = "refused" if _is_permanent(error) else "retry"
             raise
         return f"accepted ({to_single_line(response.message, 80)})"
 
@@ -236,13 +236,13 @@ class _SmtpProgress:
     """The current step of an SMTP session, and the status to report if the session fails at this step."""
 
     step: str = "connection"
-    status: SendStatus = "again"
+    status: SendStatus = "retry"
 
 
 def _combine_statuses(statuses: Sequence[SendStatus]) -> SendStatus:
-    if statuses[-1] in ("sent", "unclear"):
+    if statuses[-1] in ("sent", "unconfirmed"):
         return statuses[-1]
-    return "refused" if all(status == "refused" for status in statuses) else "again"
+    return "refused" if all(status == "refused" for status in statuses) else "retry"
 
 
 def _is_permanent(error: BaseException) -> bool:

@@ -64,9 +64,9 @@ class GroupingState:
         counts: dict[str, list[int]] = {}
         for notification in self.notifications:
             if notification.destination == destination:
-                for kind, (began, ended) in NotificationContent.from_json(notification.content).counts.items():
+                for kind, (raised, ended) in NotificationContent.from_json(notification.content).counts.items():
                     sums = counts.setdefault(kind, [0, 0])
-                    sums[0] += began
+                    sums[0] += raised
                     sums[1] += ended
         return counts
 
@@ -143,7 +143,7 @@ def test_alerts_after_sent_notification_are_batched_for_one_window() -> None:
     assert (first.due_at, second.due_at) == (due_at, due_at + WINDOW)
     assert second.window_s == 600
     content = NotificationContent.from_json(second.content)
-    assert (content.raised, content.over) == ([2, 3], [3])
+    assert (content.raised, content.resolved) == ([2, 3], [3])
 
 
 def test_second_critical_alert_waits_only_seconds() -> None:

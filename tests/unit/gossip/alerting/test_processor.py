@@ -288,7 +288,7 @@ def test_migration_has_no_timeout() -> None:
 def test_database_outage_email_is_retried_with_backoff() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.post.act = lambda _: answer("again" if len(testbed.post.mails) <= 5 else "sent")
+        testbed.post.act = lambda _: answer("retry" if len(testbed.post.mails) <= 5 else "sent")
         store = FlakyStore(testbed.store)
         store.sick = {"read": refuse}
         async with testbed.working(testbed.make_processor(store=store)):
@@ -399,7 +399,7 @@ def test_retry_of_notification_waits_until_quiet_hours_end(tmp_path: Path) -> No
         file = tmp_path / "routes.yaml"
         # Virtual time starts at midnight.
         file.write_text('routes: [{to: ada@example.org, quiet: {from: "00:05", to: "00:20"}}]')
-        testbed.post.act = lambda _: answer("again") if asyncio.get_running_loop().time() < 290 else took()
+        testbed.post.act = lambda _: answer("retry") if asyncio.get_running_loop().time() < 290 else took()
         async with testbed.working(testbed.make_processor(settings=Settings(alert_routes=file))):
             await asyncio.sleep(200)
             await testbed.raised(failed(1))
@@ -453,7 +453,7 @@ def test_rejected_notification_does_not_block_later_ones() -> None:
 def test_unsent_notification_is_merged_with_later_alerts() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.post.act = lambda _: answer("again" if asyncio.get_running_loop().time() < 200 else "sent")
+        testbed.post.act = lambda _: answer("retry" if asyncio.get_running_loop().time() < 200 else "sent")
         async with testbed.working(testbed.make_processor()):
             await testbed.raised(failed(1))
             await asyncio.sleep(60)
@@ -484,7 +484,9 @@ def test_unreadable_notification_stays_pending_and_blocks_no_others() -> None:
 
 
 def test_unknown_fields_in_notification_content_are_ignored() -> None:
-    content = NotificationContent.from_json('{"raised": [1], "over": [], "counts": {"backlog": [1, 0]}, "muted": true}')
+    content = NotificationContent.from_json(
+        '{"raised": [1], "resolved": [], "counts": {"backlog": [1, 0]}, "muted": true}'
+    )
 
     assert (content.raised, content.raised_count) == ([1], 1)
 

@@ -54,10 +54,10 @@ class Scripted(SmtpSender):
 
 
 async def test_email_with_unknown_outcome_is_retried_on_same_server_first() -> None:
-    servers = Scripted("unclear", "again", "sent", "sent", "sent")
+    servers = Scripted("unconfirmed", "retry", "sent", "sent", "sent")
 
     assert [await servers.give(name) for name in ("<1@x>", "<2@x>", "<1@x>", "<3@x>")] == [
-        "unclear", "sent", "sent", "sent"
+        "unconfirmed", "sent", "sent", "sent"
     ]  # fmt: skip
     assert servers.tried == "a" + "ab" + "a" + "a"
 

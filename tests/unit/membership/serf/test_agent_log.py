@@ -25,7 +25,7 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "2026/11/21 [ERR] memberlist: failed to receive: No installed keys could decrypt the message "
                 "from=10.1.2.3:52808"
             ),
-            AgentProblemKind.STRANGER,
+            AgentProblemKind.FOREIGN_AGENT,
             "an agent at 10.1.2.3 uses a different gossip key",
         ),
         (
@@ -33,7 +33,7 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "[ERR] memberlist: failed to receive: Encryption is configured but remote state is not encrypted "
                 "from=127.0.0.1:52818"
             ),
-            AgentProblemKind.STRANGER,
+            AgentProblemKind.FOREIGN_AGENT,
             "an agent at 127.0.0.1 was rejected because it does not use encryption",
         ),
         (
