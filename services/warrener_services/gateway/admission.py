@@ -140,12 +140,12 @@ async def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedS
         for task_queue in {task.scheduling_key.task_queue for task in submission.constrained_tasks}
     }
     for task in submission.constrained_tasks:
-        candidate, places = build_planned_candidate(task, run), by_queue[task.scheduling_key.task_queue]
-        if (matches := budget.has_match(candidate, places)) is None:
+        candidate, nodes = build_planned_candidate(task, run), by_queue[task.scheduling_key.task_queue]
+        if (matches := budget.has_match(candidate, nodes)) is None:
             return [*messages, f"tasks.{task.name}: the task has too many requirements to check against all workers"]
-        if not matches and (places or submission.strict):
+        if not matches and (nodes or submission.strict):
             messages.append(
-                f"tasks.{task.name}: no known worker can run this task; {explain_no_match(candidate, places)}"
+                f"tasks.{task.name}: no known worker can run this task; {explain_no_match(candidate, nodes)}"
             )
     return messages
 

@@ -94,8 +94,8 @@ class PlacementExplainer:
         self._worker_rows = tx.workers.list_recent(now)
         self.workers = build_worker_views(tx, self._worker_rows, now)
         self.by_name = {worker.name: worker for worker in self.workers}
-        self.list_places, self.describe_candidates, self.get_mean_durations_s = (
-            cache(self._list_places),
+        self.list_nodes, self.describe_candidates, self.get_mean_durations_s = (
+            cache(self._list_nodes),
             cache(self._describe_candidates),
             cache(self._load_mean_durations_s),
         )
@@ -120,19 +120,19 @@ class PlacementExplainer:
 
         Return `None` if any worker could run the task and no capacity is reserved.
         """
-        policy, places = task.policy, self.list_places(task.task_queue)
+        policy, nodes = task.policy, self.list_nodes(task.task_queue)
         need = task.scheduling_key.need._replace(slots=task.slots)
         site = task.site or (parse_site_name(run.site) if task.task_queue in SITE_BOUND_QUEUES else "")
         candidate = build_candidate(
             policy, need, site or None, build_dedication_selectors(policy.task_class, run.owner, run.project)
         )
         is_plain = need == ONE_SLOT and not (
-            candidate.requires or candidate.prefer or any(place.dedicated for place in places)
+            candidate.requires or candidate.prefer or any(node.dedicated for node in nodes)
         )
-        reservations = [*self._list_reservations(task, places)]
+        reservations = [*self._list_reservations(task, nodes)]
         if is_plain and not reservations:
             return None
-        if message := explain_no_match(candidate, places):
+        if message := explain_no_match(candidate, nodes):
             return f"no known worker can run it; {message}. It will start when a matching worker joins"
         if message := self.describe_reserve_conflict(task.task_queue, task.slots, policy.task_class):
             return message
@@ -145,9 +145,9 @@ class PlacementExplainer:
         """Explain that a task would fit only by using strictly reserved slots. Return `None` if that is not so."""
         if task_slots == 1 or task_queue not in self.policy.reserves:
             return None
-        up = [place for place in self.list_places(task_queue) if self._is_up(place)]
-        slots = sum(place.capacity.slots for place in up)
-        open_slots = self.policy.count_usable_slots(task_queue, task_class, slots, len({place.site for place in up}))
+        up = [node for node in self.list_nodes(task_queue) if self.is_up(node)]
+        slots = sum(node.capacity.slots for node in up)
+        open_slots = self.policy.count_usable_slots(task_queue, task_class, slots, len({node.site for node in up}))
         message = (
             f"strict reserves leave only {open_slots} of the {slots} slots of task queue {task_queue}, "
             f"and the task needs {task_slots}"
@@ -204,29 +204,27 @@ class PlacementExplainer:
 
         The worker's name is empty if no worker matches.
         """
-        matching = [
-            place for place in count_mismatches(candidate, self.list_places(task_queue))[1] if self._is_up(place)
-        ]
+        matching = [node for node in count_mismatches(candidate, self.list_nodes(task_queue))[1] if self.is_up(node)]
         candidate = candidate._replace(
             dedication_keys=candidate.dedication_keys
-            & {dedication for place in matching for dedication in place.dedicated}
+            & {dedication for node in matching for dedication in node.dedicated}
         )
-        costs = [(place.worker, itemize_cost_ms(candidate, place)) for place in matching]
+        costs = [(node.worker, itemize_cost_ms(candidate, node)) for node in matching]
         return min(costs, key=lambda cost: sum(cost[1].values()), default=("", {}))
 
     def _describe_candidates(self, task_queue: TaskQueue, candidate: PlacementCandidate) -> str:
         """Describe how many of a task queue's workers match a task, and when the first of them will have capacity."""
-        places = self.list_places(task_queue)
-        parts, matching = count_mismatches(candidate, places)
-        up = [place for place in matching if self._is_up(place)]
-        free, suffix = [place for place in up if place.free.count_fitting(candidate.need)], ""
+        nodes = self.list_nodes(task_queue)
+        parts, matching = count_mismatches(candidate, nodes)
+        up = [node for node in matching if self.is_up(node)]
+        free, suffix = [node for node in up if node.free.count_fitting(candidate.need)], ""
         if matching and not up:
-            unavailable = [f"{place.worker}, which is {self.by_name[place.worker].state}" for place in matching]
+            unavailable = [f"{node.worker}, which is {self.by_name[node.worker].state}" for node in matching]
             parts.append(f"only {format_list(unavailable)}, can run it")
         elif up:
             full = "is full" if len(up) == 1 else "are full"
             if lacks := next(
-                filter(None, (candidate.need.describe_excess(place.free) for place in up if place.free.slots > 0)), None
+                filter(None, (candidate.need.describe_excess(node.free) for node in up if node.free.slots > 0)), None
             ):
                 full = f"{'has' if len(up) == 1 else 'have'} no capacity for {lacks[0]}"
             state = f"{len(free):,} {'has' if len(free) == 1 else 'have'} free capacity" if free else full
@@ -237,12 +235,10 @@ class PlacementExplainer:
                 if free
                 else self._describe_first_vacancy(candidate.need, up)
             )
-        return f"{len(places):,} worker{'s' * (len(places) != 1)}{': ' * bool(parts)}{', '.join(parts)}{suffix}"
+        return f"{len(nodes):,} worker{'s' * (len(nodes) != 1)}{': ' * bool(parts)}{', '.join(parts)}{suffix}"
 
-    def _describe_first_vacancy(self, need: ResourceVector, places: Sequence[PlacementNode]) -> str:
-        vacancies = {
-            place.worker: compute_vacancy(need, place.free, self._attempt_ends[place.worker]) for place in places
-        }
+    def _describe_first_vacancy(self, need: ResourceVector, nodes: Sequence[PlacementNode]) -> str:
+        vacancies = {node.worker: compute_vacancy(need, node.free, self._attempt_ends[node.worker]) for node in nodes}
         worker = choose_reserved_worker(vacancies)
         if vacancies[worker].in_s > MAX_DURATION_S:
             return (
@@ -262,7 +258,7 @@ class PlacementExplainer:
         candidate = candidate._replace(dedication_keys=frozenset())
         worker, cost_terms = self.find_best_worker(task_queue, candidate)
         more_s = (
-            min(sum(itemize_cost_ms(candidate, place).values()) for place in free) - sum(cost_terms.values())
+            min(sum(itemize_cost_ms(candidate, node).values()) for node in free) - sum(cost_terms.values())
         ) / 1000
         wait_s = min(more_s, self.policy.locality_wait.total_seconds())
         return (
@@ -272,11 +268,11 @@ class PlacementExplainer:
             else ""
         )
 
-    def _list_reservations(self, task: TaskRow, places: Sequence[PlacementNode]) -> Iterator[str]:
+    def _list_reservations(self, task: TaskRow, nodes: Sequence[PlacementNode]) -> Iterator[str]:
         """Yield the reservations and constraints that keep free capacity from the task, or hold capacity for it."""
         policy = task.policy
         reserved = [
-            (item.worker, *self._reserved[WorkerName(item.worker)]) for item in places if item.worker in self._reserved
+            (item.worker, *self._reserved[WorkerName(item.worker)]) for item in nodes if item.worker in self._reserved
         ]
         for worker, at, item in sorted(reserved, key=lambda value: (value[2].run, value[2].n) != task.ref)[:2]:
             by = (
@@ -307,26 +303,26 @@ class PlacementExplainer:
                 f"{format_list(policy.together.tasks or ['its run'])}"
             )
 
-    def _is_up(self, place: PlacementNode) -> bool:
-        return self.by_name[place.worker].state == "up"
+    def is_up(self, node: PlacementNode) -> bool:
+        return self.by_name[node.worker].state == "up"
 
-    def _list_places(self, task_queue: TaskQueue) -> list[PlacementNode]:
+    def _list_nodes(self, task_queue: TaskQueue) -> list[PlacementNode]:
         """Return the workers of a task queue, with their current attempts subtracted from their free capacity."""
-        places = {node.worker: node for node in build_placement_nodes(self._worker_rows, task_queue)}
-        for name, place in places.items():
+        nodes = {node.worker: node for node in build_placement_nodes(self._worker_rows, task_queue)}
+        for name, node in nodes.items():
             self._attempt_ends[name] = []
-            place.free = place.free.minus(ResourceVector(self.by_name[name].withheld))
-        for row in self.tx.tasks.list_by_workers(places):
-            place, need = (
-                places[row.worker or ""],
+            node.free = node.free.minus(ResourceVector(self.by_name[name].withheld))
+        for row in self.tx.tasks.list_by_workers(nodes):
+            node, need = (
+                nodes[row.worker or ""],
                 row.scheduling_key.need._replace(slots=row.slots),
             )
-            place.free = place.free.minus(need)
+            node.free = node.free.minus(need)
             runs_s = (self.now - (row.started_at or self.now)).total_seconds()
-            self._attempt_ends[place.worker].append(
+            self._attempt_ends[node.worker].append(
                 (get_max_remaining_s(self._estimate_max_duration_s(row), runs_s), need)
             )
-        return list(places.values())
+        return list(nodes.values())
 
     def _estimate_max_duration_s(self, row: TaskRow) -> float:
         policy = row.policy

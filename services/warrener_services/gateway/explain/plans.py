@@ -163,11 +163,7 @@ def _count_items(plan: RunPlan, task: TaskPlan) -> int:
 
 
 def _count_slots(explainer: PlacementExplainer, task_queue: TaskQueue) -> int:
-    return sum(
-        item.capacity.slots
-        for item in explainer.list_places(task_queue)
-        if explainer.by_name[item.worker].state == "up"
-    )
+    return sum(node.capacity.slots for node in explainer.list_nodes(task_queue) if explainer.is_up(node))
 
 
 def _format_limits(task: TaskPlan) -> str:
@@ -194,9 +190,7 @@ def _describe_placement(
         return {}
     task_queue, candidate = task.scheduling_key.task_queue, build_planned_candidate(task, run)
     keys = () if task.is_unresolved else get_cache_keys(task.kind, task.spec)
-    inputs = {
-        key: place.cached[key] for key in keys for place in explainer.list_places(task_queue) if key in place.cached
-    }
+    inputs = {key: node.cached[key] for key in keys for node in explainer.list_nodes(task_queue) if key in node.cached}
     best, cost_terms = explainer.find_best_worker(
         task_queue, candidate._replace(inputs=tuple(inputs.items()), expected_duration_s=_get_finite(duration_s) or 0.0)
     )

@@ -1,14 +1,16 @@
 """Explain in a sentence why a task or run is waiting, and what would let it proceed.
 
-The caller supplies the database rows and the known workers, so this module does no I/O itself.
+`explain_tasks` reads the necessary rows, and the functions that write the explanations are given them as arguments.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
 from warrener.api.admin import LimitView, WorkerView
+from warrener.api.tasks import TaskExplanationView
 from warrener.core.kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
 from warrener.core.run_states import RunState, parse_site_name
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
@@ -26,6 +28,7 @@ from warrener_services.gateway.explain.blocked_tasks import (
     explain_deferred,
     explain_event_wait,
     explain_waiting,
+    load_run_context,
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.formatting import (
@@ -36,7 +39,35 @@ from warrener_services.gateway.formatting import (
     format_since,
     format_time,
 )
-from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits
+from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits, get_limits_for_tasks
+from warrener_services.gateway.queries.runs import get_latest_progress
+
+
+def explain_tasks(
+    explainer: PlacementExplainer, run: RunRow, tasks: Sequence[TaskRow], upstream: Mapping[int, Sequence[TaskRow]]
+) -> list[TaskExplanationView]:
+    """Explain some tasks of a run. `upstream` maps the number of each task to the tasks that it depends on."""
+    tx = explainer.tx
+    crash_counts = Counter(crash.task for crash in tx.host_restrictions.list_worker_crashes([run.shard]))
+    limits, progress = get_limits_for_tasks(tx, tasks), get_latest_progress(tx, tasks)
+    context = load_run_context(tx, run, tasks)
+    views = []
+    for task in tasks:
+        explanation = explain_task_state(
+            task,
+            run,
+            upstream.get(task.n, ()),
+            tx.tasks.list_attempts(task.ref),
+            explainer.workers,
+            explainer.now,
+            crash_count=crash_counts[task.ref],
+            limits=limits,
+            progress=progress.get(task.n),
+            context=context,
+            explainer=explainer,
+        )
+        views.append(TaskExplanationView(task=task.name, state=task.state, explanation=explanation))
+    return views
 
 
 def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
@@ -86,7 +117,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             ):
                 taken, rates = rates, ""
             ready = (
-                _explain_limited(task, taken, now)
+                f"It has been ready{_format_ready_since(task, now)}, but {taken}{_format_start_deadline(task, now)}."
                 if taken
                 else _explain_ready(task, run, upstream, workers, now, crash_count, placement)
             )
@@ -260,10 +291,6 @@ def _explain_no_worker_at_site(
         f"{prefix}, only at {others}: {_suggest_worker_start(task)} and "
         f"WARRENER_SITE={site}{_format_start_deadline(task, now)}.{instead}"
     )
-
-
-def _explain_limited(task: TaskRow, reason: str, now: datetime) -> str:
-    return f"It has been ready{_format_ready_since(task, now)}, but {reason}{_format_start_deadline(task, now)}."
 
 
 def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
@@ -25,7 +24,7 @@ from warrener.api.runs import (
     SubmitRequest,
     SubmitResponse,
 )
-from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView, TaskExplanationView
+from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage
 from warrener.core.ids import RunId, get_creation_key, get_run_shard, is_run_id
@@ -44,16 +43,13 @@ from warrener.messages.control import RunCompletion
 from warrener.scheduling.joins import ON_SUCCEEDED
 from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.explain.blocked_tasks import load_run_context
-from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
-from warrener_services.gateway.queries.limits import get_limits_for_tasks
+from warrener_services.gateway.explain.tasks import explain_run_state, explain_tasks
 from warrener_services.gateway.queries.runs import (
     build_run_detail,
     build_run_view,
     build_views,
     check_output_size,
     find_run,
-    get_latest_progress,
     get_task_output,
     is_resume_pending,
     list_item_outputs,
@@ -229,38 +225,14 @@ async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationVie
     create_explainer = await gateway.get_explainer_factory()
 
     def read(tx: Transaction) -> RunExplanationView:
-        explainer = create_explainer(tx)
         row = find_run(tx, run)
-        tasks = tx.tasks.list_by_run(row.id)
-        by_n = {task.n: task for task in tasks}
-        upstream: dict[int, list[int]] = {}
+        tasks = {task.n: task for task in tx.tasks.list_by_run(row.id)}
+        unfinished = [task for task in tasks.values() if task.state not in FINAL_TASK_STATES]
+        upstream: dict[int, list[TaskRow]] = {task.n: [] for task in unfinished[:_MAX_EXPLAINED_TASKS]}
         for need, n, _ in tx.tasks.list_run_needs(row.id):
-            upstream.setdefault(n, []).append(need)
-        crash_counts = Counter(
-            crash.n for crash in tx.host_restrictions.list_worker_crashes([row.shard]) if crash.run == row.id
-        )
-        unfinished = [task for task in tasks if task.state not in FINAL_TASK_STATES]
-        limits, progress = (
-            get_limits_for_tasks(tx, unfinished),
-            get_latest_progress(tx, unfinished[:_MAX_EXPLAINED_TASKS]),
-        )
-        context = load_run_context(tx, row, unfinished[:_MAX_EXPLAINED_TASKS])
-
-        def explain(task: TaskRow) -> str:
-            needs, attempts = [by_n[n] for n in upstream.get(task.n, ())], tx.tasks.list_attempts(task.ref)
-            details: dict[str, Any] = {
-                "crash_count": crash_counts[task.n],
-                "limits": limits,
-                "progress": progress.get(task.n),
-            }
-            return explain_task_state(
-                task, row, needs, attempts, explainer.workers, now, context=context, explainer=explainer, **details
-            )
-
-        explanations = [
-            TaskExplanationView(task=task.name, state=task.state, explanation=explain(task))
-            for task in unfinished[:_MAX_EXPLAINED_TASKS]
-        ]
+            if n in upstream:
+                upstream[n].append(tasks[need])
+        explanations = explain_tasks(create_explainer(tx), row, unfinished[:_MAX_EXPLAINED_TASKS], upstream)
         explanation = explain_run_state(
             row, len(unfinished), now, resume_pending=is_resume_pending(tx, row), others=_list_competing_runs(tx, row)
         )

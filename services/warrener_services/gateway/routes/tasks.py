@@ -16,16 +16,14 @@ from warrener.core.ids import ITEM_NAME_PATTERN, TaskRef
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.diagnostics import LogChunkRow
-from warrener_services.gateway.explain.blocked_tasks import find_pending_map, load_run_context
-from warrener_services.gateway.explain.tasks import explain_task_state
+from warrener_services.gateway.explain.blocked_tasks import find_pending_map
+from warrener_services.gateway.explain.tasks import explain_tasks
 from warrener_services.gateway.full_logs import fetch_full_log_page
-from warrener_services.gateway.queries.limits import get_limits_for_tasks
 from warrener_services.gateway.queries.runs import (
     build_task_detail,
     find_run,
     find_task,
     find_task_with_upstream,
-    get_latest_progress,
 )
 from warrener_services.gateway.queries.tasks import get_attempt_spec
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam
@@ -69,37 +67,17 @@ async def get_task(
 @router.get("/explanation", summary="Explain why a task is waiting")
 async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep) -> TaskExplanationView:
     """Explain why the task is waiting, and what would let it proceed."""
-    now = gateway.clock.now()
     create_explainer = await gateway.get_explainer_factory()
 
     def read(tx: Transaction) -> TaskExplanationView:
         found = find_run(tx, run)
         parent_map = find_pending_map(tx, found, name)
         row, task, needs = find_task_with_upstream(tx, found.id, parent_map or name)
-        crash_count = sum(crash.task == task.ref for crash in tx.host_restrictions.list_worker_crashes([task.shard]))
-        explainer, limits = create_explainer(tx), get_limits_for_tasks(tx, [task])
-        progress, attempts = get_latest_progress(tx, [task]).get(task.n), tx.tasks.list_attempts(task.ref)
-        context = load_run_context(tx, row, [task])
-        explanation = explain_task_state(
-            task,
-            row,
-            needs,
-            attempts,
-            explainer.workers,
-            now,
-            crash_count=crash_count,
-            limits=limits,
-            progress=progress,
-            context=context,
-            explainer=explainer,
-        )
-        if parent_map is not None:
-            return TaskExplanationView(
-                task=name,
-                state=TaskState.WAITING,
-                explanation=f"{parent_map} has not created this item yet. {explanation}",
-            )
-        return TaskExplanationView(task=task.name, state=task.state, explanation=explanation)
+        (view,) = explain_tasks(create_explainer(tx), row, [task], {task.n: needs})
+        if parent_map is None:
+            return view
+        explanation = f"{parent_map} has not created this item yet. {view.explanation}"
+        return TaskExplanationView(task=name, state=TaskState.WAITING, explanation=explanation)
 
     return await gateway.read(read)
 
