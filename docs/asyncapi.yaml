@@ -3228,15 +3228,6 @@ components:
               $ref: '#/components/schemas/ReservationHint'
           title: Reserved
           type: object
-        speeds:
-          maxProperties: 10000
-          patternProperties:
-            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
-              maximum: 10
-              minimum: 0.1
-              type: number
-          title: Speeds
-          type: object
       required:
       - kind
       - scheduler
