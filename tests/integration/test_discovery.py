@@ -172,7 +172,7 @@ async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.Monke
             answering.cancel()
         await gossip.close()
     assert given.broker == "amqp://job:carrot@broker:5672/warrener"
-    assert (reported.status, reported.message) == ("well", "addresses discovered through gossip: broker, gateway")
+    assert (reported.status, reported.message) == ("ok", "addresses discovered through gossip: broker, gateway")
 
 
 @pytest.mark.serf

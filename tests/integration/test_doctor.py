@@ -46,14 +46,14 @@ def doctor(tmp_path: Path) -> Doctor:
         assert not done.stderr
         found: dict[str, list[dict[str, str]]] = {}
         for line in done.stdout.splitlines():
-            found.setdefault((one := json.loads(line))["about"], []).append(one)
+            found.setdefault((one := json.loads(line))["subject"], []).append(one)
         return done.returncode, found
 
     return call
 
 
 def get_messages(found: dict[str, list[dict[str, str]]], about: str, health: str) -> str:
-    return " | ".join(one["says"] for one in found.get(about, ()) if one["health"] == health)
+    return " | ".join(one["message"] for one in found.get(about, ()) if one["status"] == health)
 
 
 def test_healthy_installation_has_no_faults(
@@ -64,10 +64,10 @@ def test_healthy_installation_has_no_faults(
     gossip = f"serf://{serf_agent.rpc_auth}@127.0.0.1:{serf_agent.rpc_port}"
     code, found = doctor(broker=amqp_url, store=postgresql_url, gossip=gossip)
     assert code == 0
-    assert "a test message arrived" in get_messages(found, "broker", "well")
-    assert "the newest" in get_messages(found, "store", "well")
-    assert "agree within" in get_messages(found, "clocks", "well")
-    assert "warren-1 sees 1 of 1" in get_messages(found, "gossip", "well")
+    assert "a test message arrived" in get_messages(found, "broker", "ok")
+    assert "the newest" in get_messages(found, "store", "ok")
+    assert "agree within" in get_messages(found, "clocks", "ok")
+    assert "warren-1 sees 1 of 1" in get_messages(found, "gossip", "ok")
     # The queues have not been declared yet.
     assert "no service consumes" not in get_messages(found, "broker queues", "warning")
 
@@ -76,8 +76,8 @@ def test_empty_servers_are_healthy_and_are_not_modified(doctor: Doctor, amqp_url
     for _ in range(2):
         code, found = doctor(broker=amqp_url, store=postgresql_url)
         assert code == 0
-        assert "no exchanges yet" in get_messages(found, "broker", "well")
-        assert "empty" in get_messages(found, "store", "well")
+        assert "no exchanges yet" in get_messages(found, "broker", "ok")
+        assert "empty" in get_messages(found, "store", "ok")
 
 
 def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
@@ -101,7 +101,7 @@ def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
 @pytest.mark.parametrize(
     ("user", "may"),
     [
-        ("scheduler", "well"), ("gateway", "well"), ("gossip", "well"), ("autoscaler", "well"), ("worker J", "well"),
+        ("scheduler", "ok"), ("gateway", "ok"), ("gossip", "ok"), ("autoscaler", "ok"), ("worker J", "ok"),
         ("client", "warning"),
     ],
 )  # fmt: skip
@@ -116,7 +116,7 @@ async def test_documented_broker_permissions_cause_no_fault(
     found = await backends.check_broker(Settings(broker=url, host="hare"))
     about = [finding for finding in found if finding.subject == "broker"]
     assert [finding.status for finding in about] == [may], about
-    assert ("test message arrived" in about[0].message) == (may == "well")
+    assert ("test message arrived" in about[0].message) == (may == "ok")
 
 
 def documented(user: str, *, worker: str) -> list[str]:
@@ -132,7 +132,7 @@ def test_every_cluster_node_is_checked(doctor: Doctor, rabbitmq: RabbitMQNode, a
     code, found = doctor(broker=several)
     assert code == 0
     assert "127.0.0.1:1: connection refused" in get_messages(found, "broker", "warning")
-    assert f"at 127.0.0.1:{rabbitmq.port}" in get_messages(found, "broker", "well")
+    assert f"at 127.0.0.1:{rabbitmq.port}" in get_messages(found, "broker", "ok")
     code, found = doctor(broker="amqp://hare@127.0.0.1:1,127.0.0.1:2/")
     assert (code, len(found["broker"])) == (1, 2)
 

@@ -129,7 +129,7 @@ async def test_check_leaves_no_job_in_slurm_queue(
 ])  # fmt: skip
 def test_each_host_problem_is_reported(facts: dict[str, Any], description: str) -> None:
     sound = HostDiagnostics("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
-    assert [one.status for one in evaluate_host(sound, Path("/scratch"), 1000.0)] == ["well"]
+    assert [one.status for one in evaluate_host(sound, Path("/scratch"), 1000.0)] == ["ok"]
     assert description in text(evaluate_host(sound._replace(**facts), Path("/scratch"), 1000.0))
 
 

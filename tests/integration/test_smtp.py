@@ -224,7 +224,7 @@ async def test_doctor_checks_each_server_without_sending(authority: CertificateA
             return [(finding.status.value, finding.message) for finding in await doctor.check_mail(given)]
 
         (one, two) = await text(*urls)
-        assert (one[0], "accepts email" in one[1]) == ("well", True)
+        assert (one[0], "accepts email" in one[1]) == ("ok", True)
         assert (two[0], "does not support STARTTLS" in two[1]) == ("warning", True)
         ((health, description),) = await text(urls[1])
         assert (health, "does not support STARTTLS" in description) == ("fault", True)
@@ -249,7 +249,7 @@ async def test_doctor_reports_each_unresponsive_server_within_timeout(
 
 async def test_doctor_reports_alert_destinations_without_mail_server(tmp_path: Path) -> None:
     (hook,) = await doctor.check_mail(Settings(webhook="https://chat.example.org/sesame"))
-    assert (hook.status, "chat.example.org" in hook.message, "sesame" in hook.message) == ("well", True, False)
+    assert (hook.status, "chat.example.org" in hook.message, "sesame" in hook.message) == ("ok", True, False)
     file = tmp_path / "routes.yaml"
     file.write_text(f"routes: [{{to: {ADA}}}]")
     (nowhere,) = await doctor.check_mail(Settings(alert_routes=file))

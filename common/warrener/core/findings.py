@@ -9,10 +9,10 @@ from enum import StrEnum
 class CheckStatus(StrEnum):
     """The outcome of a check."""
 
-    OK = "well"
+    OK = "ok"
     WARNING = "warning"
     FAULT = "fault"
-    SKIPPED = "unused"
+    SKIPPED = "skipped"
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,13 +24,13 @@ from warrener.fs.confined import SourceLocation
 class ImportStatus(StrEnum):
     """How completely a source line was translated, ordered from best to worst."""
 
-    SUPPORTED = "yes"
-    IGNORED = "left out"  # The line does not affect the work that the run performs.
-    PARTIAL = "partly"
-    UNSUPPORTED = "no"
+    SUPPORTED = "supported"
+    IGNORED = "ignored"  # The line does not affect the work that the run performs.
+    PARTIAL = "partial"
+    UNSUPPORTED = "unsupported"
 
 
-_STATUS_SEVERITY = {answer: n for n, answer in enumerate(ImportStatus)}
+_STATUS_SEVERITY = {status: n for n, status in enumerate(ImportStatus)}
 _MAX_REASONS = 3
 MAX_IMPORT_LINES = 2_000_000
 """The maximum number of statements in all files of one import."""

@@ -79,7 +79,7 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
         while True:
             try:
                 async for relayed in deliver_pending(table, client, key):
-                    rejected |= bool(relayed.problem)
+                    rejected |= bool(relayed.error)
                     _print_relayed(relayed, as_json=as_json)
                 last_error, delay_s = "", _POLL_INTERVAL_S
             except UnavailableError as error:
@@ -98,8 +98,8 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
 
 def _print_relayed(relayed: RelayResult, *, as_json: bool) -> None:
     if as_json:
-        print_line(format_json({"row": relayed.row_id, "runs": relayed.runs, "problem": relayed.problem}))
-    elif relayed.problem:
-        print_stderr(f"Row {relayed.row_id} was rejected (use --retry-failed to try it again): {relayed.problem}")
+        print_line(format_json({"row_id": relayed.row_id, "runs": relayed.runs, "error": relayed.error}))
+    elif relayed.error:
+        print_stderr(f"Row {relayed.row_id} was rejected (use --retry-failed to try it again): {relayed.error}")
     else:
         print_line("\n".join(f"{run} {key}" for key, run in relayed.runs.items()))

@@ -70,14 +70,13 @@ class SubmissionTable(AsyncCloseable):
         if self._file is not None and self._file.parent.is_dir() and not self._file.exists():
             self._file.touch()
         number = "BIGSERIAL PRIMARY KEY" if self._file is None else "INTEGER PRIMARY KEY AUTOINCREMENT"
-        columns = f"id {number}, body TEXT NOT NULL, signature TEXT NOT NULL, problem TEXT"
+        columns = f"id {number}, body TEXT NOT NULL, signature TEXT NOT NULL, error TEXT"
         await self._execute(f"CREATE TABLE IF NOT EXISTS warrener_submissions ({columns})")
 
     async def list_pending(self, after: int) -> Sequence[tuple[int, str, str]]:
         """Return the ID, body and signature of up to 50 rows after the ID `after`, skipping failed rows."""
         rows = await self._execute(
-            "SELECT id, body, signature FROM warrener_submissions WHERE problem IS NULL AND id > $1"
-            " ORDER BY id LIMIT 50",
+            "SELECT id, body, signature FROM warrener_submissions WHERE error IS NULL AND id > $1 ORDER BY id LIMIT 50",
             after,
         )
         return [(row_id, str(body), str(signature)) for row_id, body, signature in rows]
@@ -86,12 +85,12 @@ class SubmissionTable(AsyncCloseable):
         """Delete a delivered row. The signature must match too, because without AUTOINCREMENT an ID can be reused."""
         await self._execute("DELETE FROM warrener_submissions WHERE id = $1 AND signature = $2", row_id, signature)
 
-    async def mark_failed(self, row_id: int, problem: str) -> None:
-        await self._execute("UPDATE warrener_submissions SET problem = $1 WHERE id = $2", problem, row_id)
+    async def mark_failed(self, row_id: int, error: str) -> None:
+        await self._execute("UPDATE warrener_submissions SET error = $1 WHERE id = $2", error, row_id)
 
     async def retry_failed(self) -> None:
         """Make the failed rows pending again."""
-        await self._execute("UPDATE warrener_submissions SET problem = NULL WHERE problem IS NOT NULL")
+        await self._execute("UPDATE warrener_submissions SET error = NULL WHERE error IS NOT NULL")
 
     async def _execute(self, statement: str, *values: object) -> Sequence[Any]:
         if self._file is not None:
@@ -125,15 +124,15 @@ def _execute_sqlite(file: Path, statement: str, values: Sequence[object]) -> Seq
         raise UnavailableError(f"the database {file} cannot be used: {error}") from error
 
 
-_MAX_PROBLEM_LENGTH = 2_000
+_MAX_ERROR_LENGTH = 2_000
 
 
 class RelayResult(NamedTuple):
-    """The outcome for one row: the IDs of its runs by key, or the problem for which it was marked as failed."""
+    """The outcome for one row: the IDs of its runs by key, or the error for which it was marked as failed."""
 
     row_id: int
     runs: dict[str, str]
-    problem: str = ""
+    error: str = ""
 
 
 async def deliver_pending(table: SubmissionTable, client: AsyncClient, key: SubmitKey) -> AsyncIterator[RelayResult]:
@@ -150,8 +149,8 @@ async def deliver_pending(table: SubmissionTable, client: AsyncClient, key: Subm
             try:
                 runs = await _submit(client, _parse_submission(body, signature, key), overloaded)
             except (ForgedMessageError, InvalidMessageError, InvalidWorkflowError, ConflictError) as error:
-                await table.mark_failed(row_id, problem := to_single_line(str(error), _MAX_PROBLEM_LENGTH))
-                yield RelayResult(row_id, {}, problem)
+                await table.mark_failed(row_id, message := to_single_line(str(error), _MAX_ERROR_LENGTH))
+                yield RelayResult(row_id, {}, message)
                 continue
             if runs:
                 await table.remove(row_id, signature)

@@ -71,7 +71,7 @@ async def test_forged_and_rejected_rows_are_marked_failed_and_block_no_others(
         for wrong in ({"key": "k", "params": {"night": 1}}, {"key": None}, {"key": "k", "strict": True}):
             with pytest.raises(InvalidRequestError):
                 submissions.submit(shop, WORKFLOW, **wrong)
-    assert [bool(one.problem) for one in await relayed(client, tmp_path)] == [True, True, True, False]
+    assert [bool(one.error) for one in await relayed(client, tmp_path)] == [True, True, True, False]
     assert await relayed(client, tmp_path) == []
     await SubmissionTable(f"sqlite:///{tmp_path}/shop").retry_failed()
     assert len(await relayed(client, tmp_path)) == 3

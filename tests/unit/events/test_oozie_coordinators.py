@@ -156,7 +156,7 @@ def test_frequency_is_converted_to_schedule(tmp_path: Path, every: str, fields: 
 )  # fmt: skip
 def test_unsupported_line_is_reported_and_action_fails(tmp_path: Path, parts: str, description: str) -> None:
     made = imported(tmp_path, parts)
-    assert [str(one.line) for one in made.report if one.status == "no"] == ["c.xml:4"]
+    assert [str(one.line) for one in made.report if one.status == "unsupported"] == ["c.xml:4"]
     assert description in made.definition["tasks"]["action"]["job"]["shell"]
 
 

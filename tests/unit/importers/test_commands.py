@@ -23,8 +23,8 @@ def test_check_reports_unsupported_line_and_exits_with_1(dag: str) -> None:
     checked = CliRunner().invoke(app, ["workflows", "import", dag, "--check"])
     assert checked.exit_code == 1
     assert "x.dag:4" in checked.stdout
-    verdicts = json.loads(CliRunner().invoke(app, ["workflows", "import", dag, "--check", "--json"]).stdout)["verdicts"]
-    assert [one["line"] for one in verdicts if one["verdict"] == "no"] == [4]
+    remarks = json.loads(CliRunner().invoke(app, ["workflows", "import", dag, "--check", "--json"]).stdout)["lines"]
+    assert [one["line"] for one in remarks if one["status"] == "unsupported"] == [4]
 
 
 def test_output_file_starts_with_list_of_unsupported_lines(dag: str, tmp_path: Path) -> None:

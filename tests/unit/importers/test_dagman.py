@@ -48,8 +48,8 @@ def problems(directory: Path, text: str, **others: str) -> list[str]:
     return list(caught.value.problems)
 
 
-def judged(dag: DagImportResult) -> list[str]:
-    return [str(verdict) for verdict in dag.report if verdict.status != "yes"]
+def list_remarks(dag: DagImportResult) -> list[str]:
+    return [str(remark) for remark in dag.report if remark.status != "supported"]
 
 
 # ── DAG structure ──
@@ -105,7 +105,7 @@ def test_deferred_script_is_retried_in_place(directory: Path) -> None:
     job = task(directory, "JOB A a.sub\nRETRY A 2\nSCRIPT DEFER 4 0 PRE A look.sh $JOB $MAX_RETRIES x$JOB")["job"]
     done = subprocess.run(
         build_script_command(job["before"]["shell"]),
-        env={"DAG_FOLDER": str(directory)},
+        env={"DAG_DIR": str(directory)},
         check=False,
         capture_output=True,
     )
@@ -115,23 +115,21 @@ def test_deferred_script_is_retried_in_place(directory: Path) -> None:
 def test_post_script_sets_result_and_receives_job_exit_code(directory: Path) -> None:
     after = task(directory, "JOB A a.sub\nSCRIPT POST A /bin/check $RETURN")["job"]["after"]
     assert after == {
-        "shell": '#!/bin/sh\ncd "$DAG_FOLDER" || exit\nexec /bin/check "$WARRENER_MAIN_EXIT"\n',
+        "shell": '#!/bin/sh\ncd "$DAG_DIR" || exit\nexec /bin/check "$WARRENER_MAIN_EXIT"\n',
         "sets_result": True,
     }
 
 
 def test_missing_sub_dag_file_is_reported(directory: Path) -> None:
     dag = translated(directory, "SUBDAG EXTERNAL A later.dag")
-    (verdict,) = judged(dag)
-    assert (
-        "there is no file 'later.dag'; if a PRE script creates it, import the DAG after the script has run" in verdict
-    )
+    (remark,) = list_remarks(dag)
+    assert "there is no file 'later.dag'; if a PRE script creates it, import the DAG after the script has run" in remark
 
 
 def test_unsupported_options_of_sub_dag_node_are_reported_per_line(directory: Path) -> None:
     text = "SUBDAG EXTERNAL A s.dag\nRETRY A 1 UNLESS-EXIT 2\nPRIORITY A 5\nABORT-DAG-ON A 0\nSCRIPT PRE A x $SUCCESS"
-    found = judged(translated(directory, text, s_dag="JOB B a.sub"))
-    assert [line.split(": ")[1] for line in found] == ["partly", "partly", "no", "partly"]
+    found = list_remarks(translated(directory, text, s_dag="JOB B a.sub"))
+    assert [line.split(": ")[1] for line in found] == ["partial", "partial", "unsupported", "partial"]
 
 
 def test_number_of_wrapper_workflows_for_sub_dag_scripts_is_limited(directory: Path) -> None:
@@ -148,8 +146,8 @@ def test_done_node_has_no_dependencies(directory: Path) -> None:
 
 def test_commands_that_configure_dagman_are_omitted_with_note(directory: Path) -> None:
     dag = translated(directory, "JOB A a.sub\nCONFIG x.cfg\nDOT x.dot UPDATE\nSERVICE S a.sub\nRETRY S 2")
-    assert [line.split(": ")[:2] for line in judged(dag)] == [
-        ["x.dag:2", "left out"], ["x.dag:3", "left out"], ["x.dag:4", "no"], ["x.dag:5", "left out"],
+    assert [line.split(": ")[:2] for line in list_remarks(dag)] == [
+        ["x.dag:2", "ignored"], ["x.dag:3", "ignored"], ["x.dag:4", "unsupported"], ["x.dag:5", "ignored"],
     ]  # fmt: skip
 
 
@@ -159,8 +157,8 @@ def test_commands_that_configure_dagman_are_omitted_with_note(directory: Path) -
 def run(directory: Path, job: dict[str, Any], **env: str) -> str:
     """Run a job's command as a worker would, and return its output."""
     script = job["shell"]
-    written = {name: value for name, value in job["env"].items() if name != "DAG_FOLDER"}
-    environment = {"PATH": "/usr/bin:/bin", "DAG_FOLDER": str(directory), "WARRENER_ATTEMPT": "3", **written, **env}
+    written = {name: value for name, value in job["env"].items() if name != "DAG_DIR"}
+    environment = {"PATH": "/usr/bin:/bin", "DAG_DIR": str(directory), "WARRENER_ATTEMPT": "3", **written, **env}
     return subprocess.run(
         build_script_command(script), env=environment, check=True, capture_output=True, text=True
     ).stdout
@@ -209,21 +207,27 @@ def test_resource_requests_are_translated(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "verdict"),
+    ("line", "remark"),
     [
-        ("universe = java", "b.sub:1: no: universe = java: the universe 'java' is not supported"),
-        ("+Project = 1", "b.sub:1: left out: +Project = 1: it is an HTCondor job attribute"),
-        ("requirements = (Memory > 1)", "b.sub:1: no: requirements = (Memory > 1): the job runs on any worker"),
-        ("hold = true", "b.sub:1: no: hold = true: jobs are never put on hold"),
-        ("request_cpus = x + 1", "b.sub:1: no: request_cpus = x + 1: the resource request must be a constant number"),
-        ("if version > 9", "b.sub:1: no: if version > 9: only HTCondor can evaluate this"),
-        ("include : x", "b.sub:1: no: include : x: 'include' is not supported in submit descriptions"),
+        ("universe = java", "b.sub:1: unsupported: universe = java: the universe 'java' is not supported"),
+        ("+Project = 1", "b.sub:1: ignored: +Project = 1: it is an HTCondor job attribute"),
+        (
+            "requirements = (Memory > 1)",
+            "b.sub:1: unsupported: requirements = (Memory > 1): the job runs on any worker",
+        ),
+        ("hold = true", "b.sub:1: unsupported: hold = true: jobs are never put on hold"),
+        (
+            "request_cpus = x + 1",
+            "b.sub:1: unsupported: request_cpus = x + 1: the resource request must be a constant number",
+        ),
+        ("if version > 9", "b.sub:1: unsupported: if version > 9: only HTCondor can evaluate this"),
+        ("include : x", "b.sub:1: unsupported: include : x: 'include' is not supported in submit descriptions"),
     ],
 )
-def test_unsupported_submit_command_is_reported_with_line_number(directory: Path, line: str, verdict: str) -> None:
+def test_unsupported_submit_command_is_reported_with_line_number(directory: Path, line: str, remark: str) -> None:
     end = "\nendif" if line.startswith("if") else ""
     dag = translated(directory, "JOB A b.sub", b_sub=f"{line}{end}\nexecutable = x\nqueue")
-    assert judged(dag)[0].startswith(verdict)
+    assert list_remarks(dag)[0].startswith(remark)
 
 
 @pytest.mark.parametrize(
@@ -251,12 +255,12 @@ def test_submit_conditionals_can_use_node_variables(directory: Path, variables: 
     dag = translated(directory, f"JOB A b.sub\nJOB B b.sub\nVARS A {variables}", b_sub=sub)
     assert f"echo {args}\n" in dag.definition["tasks"]["A"]["job"]["shell"]
     assert "echo nothing later\n" in dag.definition["tasks"]["B"]["job"]["shell"]
-    assert judged(dag) == []
+    assert list_remarks(dag) == []
 
 
 def test_queue_count_above_one_is_reported_as_unsupported(directory: Path) -> None:
-    assert judged(translated(directory, "JOB A b.sub", b_sub="executable = x\nqueue 2")) == [
-        "b.sub:2: no: queue 2: 'queue 2' runs only one job; declare a node for each of the other jobs"
+    assert list_remarks(translated(directory, "JOB A b.sub", b_sub="executable = x\nqueue 2")) == [
+        "b.sub:2: unsupported: queue 2: 'queue 2' runs only one job; declare a node for each of the other jobs"
     ]
 
 

@@ -115,8 +115,8 @@ def test_unless_exit_becomes_non_retried_cause() -> None:
 
 def test_missing_submit_description_is_reported_and_task_fails() -> None:
     dag = imported("htcondor/job_dagman_abort-B.dag")
-    lost = [verdict for verdict in dag.report if verdict.status is ImportStatus.UNSUPPORTED]
-    assert [verdict.line.number for verdict in lost] == [7, 10, 13, 19]
+    lost = [remark for remark in dag.report if remark.status is ImportStatus.UNSUPPORTED]
+    assert [remark.line.number for remark in lost] == [7, 10, 13, 19]
     assert "there is no file 'job_dagman_abort-B-node-succeed.cmd'" in str(lost[0])
     assert dag.definition["tasks"]["A"]["job"]["shell"].endswith("exit 1\n")
 
@@ -134,7 +134,7 @@ def test_limit_for_unused_category_is_omitted_with_note() -> None:
     dag = imported("pegasus/hierarchical-workflow-0.dag")
     assert "cleanup" not in dag.definition["groups"]
     assert [str(v) for v in dag.report if v.line.number == 8] == [
-        "hierarchical-workflow-0.dag:8: left out: MAXJOBS cleanup 4: no node has this category"
+        "hierarchical-workflow-0.dag:8: ignored: MAXJOBS cleanup 4: no node has this category"
     ]
 
 

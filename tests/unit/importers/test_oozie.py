@@ -53,8 +53,8 @@ def problems(directory: Path, *nodes: str, start: str = "a") -> list[str]:
     return list(caught.value.problems)
 
 
-def judged(found: ImportResult) -> list[str]:
-    return [str(verdict) for verdict in found.report if verdict.status != "yes"]
+def list_remarks(found: ImportResult) -> list[str]:
+    return [str(remark) for remark in found.report if remark.status != "supported"]
 
 
 def job(directory: Path, body: str, **more: str) -> dict[str, Any]:
@@ -70,8 +70,8 @@ def test_end_node_inside_fork_ends_run_and_is_reported(directory: Path) -> None:
     fork = '<fork name="f"><path start="a"/><path start="b"/></fork><join name="j" to="c"/>'
     nodes = fork, action("a", ok="j", error="end"), action("b", ok="j"), action("c")
     found = translated(directory, *nodes, start="f")
-    assert "partly" in judged(found)[0]
-    assert "other running tasks are cancelled, and the run succeeds" in judged(found)[0]
+    assert "partial" in list_remarks(found)[0]
+    assert "other running tasks are cancelled, and the run succeeds" in list_remarks(found)[0]
     harness = SchedulerHarness()
     run = run_imported(harness, found.definition, frozenset("a"))
     assert has_succeeded(harness, run)
@@ -195,7 +195,7 @@ def test_property_value_cannot_inject_remote_shell_command(directory: Path, elem
 
 def test_unsupported_action_fails_with_reason(directory: Path) -> None:
     found = translated(directory, action(body="<git><git-uri>x</git-uri></git>"))
-    assert judged(found) == ["workflow.xml:3: no: <git>: the action type 'git' is not supported"]
+    assert list_remarks(found) == ["workflow.xml:3: unsupported: <git>: the action type 'git' is not supported"]
     script = found.definition["tasks"]["a"]["job"]["shell"]
     done = subprocess.run(["/bin/sh", "-c", script], check=False, capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (1, "a: the action type 'git' is not supported\n")
@@ -204,11 +204,11 @@ def test_unsupported_action_fails_with_reason(directory: Path) -> None:
 def test_unsupported_action_elements_are_reported(directory: Path) -> None:
     more = "<job-xml>x.xml</job-xml>\n<file>/lib/x.jar#y.jar</file>\n<name-node>n</name-node>\n"
     found = translated(directory, action(body=f"<shell><exec>true</exec>\n{more}</shell>", cred="c"))
-    assert [description.partition(": ")[2].partition(":")[0] for description in judged(found)] == [
-        "no",
-        "no",
-        "partly",
-        "left out",
+    assert [description.partition(": ")[2].partition(":")[0] for description in list_remarks(found)] == [
+        "unsupported",
+        "unsupported",
+        "partial",
+        "ignored",
     ]
 
 
@@ -241,7 +241,7 @@ def test_reference_to_output_that_may_be_missing_is_reported(directory: Path) ->
     body = "<shell><exec>echo</exec><capture-output/></shell>"
     requests = "<shell><exec>echo</exec><argument>${wf:actionData('a')['x']}</argument></shell>"
     found = translated(directory, action(body=body, ok="b", error="b"), action("b", body=requests))
-    assert "no: <shell>: 'a' is not guaranteed to have succeeded before this node" in judged(found)[0]
+    assert "unsupported: <shell>: 'a' is not guaranteed to have succeeded before this node" in list_remarks(found)[0]
 
 
 # ── Properties ──
@@ -255,7 +255,7 @@ def test_properties_become_parameters(directory: Path) -> None:
     assert params == {"folder": str(directory), "out": "hdfs://n:8020/out", "day": None}
     assert found.definition["tasks"]["a"]["job"]["argv"][-1] == "{{ params.out }}/{{ run.owner }}/{{ params.day }}"
     assert found.definition["tasks"]["a"]["approve"] is True
-    assert judged(found) == ["job.properties:5: left out: unused=1: no task uses this property"]
+    assert list_remarks(found) == ["job.properties:5: ignored: unused=1: no task uses this property"]
 
 
 # ── Sub-workflows ──
@@ -279,11 +279,13 @@ def test_sub_workflow_receives_its_properties(directory: Path) -> None:
     assert (task["workflow"], task["params"]) == ("inner", params)
     assert 'cd "$1"/inner' in found.definition["workflows"]["inner"]["tasks"]["a"]["job"]["argv"][2]
     WorkflowDefinition.parse(found.definition)
-    assert "requires the property 'one', which is not set" in judged(translated(directory, action(body=SUB % "")))[0]
+    assert (
+        "requires the property 'one', which is not set" in list_remarks(translated(directory, action(body=SUB % "")))[0]
+    )
 
 
 def test_missing_sub_workflow_is_reported(directory: Path) -> None:
-    (description,) = judged(translated(directory, action(body=SUB % "")))
+    (description,) = list_remarks(translated(directory, action(body=SUB % "")))
     assert "there is no workflow '${nameNode}/apps/inner' in the import directory" in description
 
 
@@ -316,7 +318,8 @@ def test_app_path_cannot_leave_directory(directory: Path) -> None:
     inner(directory.parent, SHELL)
     body = "<sub-workflow><app-path>../inner</app-path></sub-workflow>"
     assert (
-        "there is no workflow '../inner' in the import directory" in judged(translated(directory, action(body=body)))[0]
+        "there is no workflow '../inner' in the import directory"
+        in list_remarks(translated(directory, action(body=body)))[0]
     )
 
 
@@ -350,7 +353,7 @@ def test_sla_should_end_becomes_deadline(directory: Path, end: str, deadline: st
     WorkflowDefinition.parse(found.definition)
     assert found.definition["tasks"]["a"].get("deadline") == deadline
     assert found.definition.get("defaults", {}).get("deadline") == deadline
-    assert sum("<should-end>" in line for line in judged(found)) == 2
+    assert sum("<should-end>" in line for line in list_remarks(found)) == 2
 
 
 def test_suspend_on_decision_needs_approval_and_on_end_node_is_reported(directory: Path) -> None:
@@ -358,4 +361,4 @@ def test_suspend_on_decision_needs_approval_and_on_end_node_is_reported(director
     found = translated(directory, choice, action(), start="d", properties="oozie.suspend.on.nodes=d,end")
     WorkflowDefinition.parse(found.definition)
     assert found.definition["tasks"]["d"]["approve"] is True
-    assert "this end does not become a task, so it cannot wait" in judged(found)[0]
+    assert "this end does not become a task, so it cannot wait" in list_remarks(found)[0]

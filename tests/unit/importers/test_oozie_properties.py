@@ -59,7 +59,7 @@ def leaves_of(found: ImportResult) -> list[str]:
 
 
 def reasons(found: ImportResult) -> list[str]:
-    return [reason for one in found.report if one.status in ("no", "left out") for reason in one.reasons]
+    return [reason for one in found.report if one.status in ("unsupported", "ignored") for reason in one.reasons]
 
 
 @pytest.mark.parametrize("path", ["${app}", "${wf:conf('app')}", "${ app }/workflow.xml"])
@@ -145,7 +145,7 @@ def test_property_can_refer_to_coordinator_configuration(tmp_path: Path, given: 
     template = found.definition["tasks"]["action"]["params"]["word"]
     known = {"run": {"logical_time": "2027-05-01T00:00Z"}}
     assert compile_expression(template[2:-2]).render(known, RenderBudget(EvaluationBudget())) == "2027.txt"
-    assert [one.status for one in found.report if one.text.startswith("year=")] == ["yes"]
+    assert [one.status for one in found.report if one.text.startswith("year=")] == ["supported"]
 
 
 @pytest.mark.parametrize("given", [{"p0": "${p0}"}, {f"p{n}": f"${{p{n + 1}}}" * 50 for n in range(8)}])
@@ -166,4 +166,4 @@ def test_exponential_number_of_sub_workflow_variants_is_rejected(tmp_path: Path)
 def test_file_without_oozie_namespace_gets_warning(tmp_path: Path) -> None:
     text = workflow("main", ECHO, word="x").replace(' xmlns="uri:oozie:workflow:1.0"', "")
     first, *_ = imported(tmp_path, {"main/workflow.xml": text}).report
-    assert (first.status, "xmlns" in first.reasons[0]) == ("partly", True)
+    assert (first.status, "xmlns" in first.reasons[0]) == ("partial", True)

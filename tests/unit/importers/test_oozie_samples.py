@@ -86,9 +86,7 @@ def test_all_errors_in_file_are_reported_with_line_numbers() -> None:
 def test_decision_that_queries_hadoop_is_reported_and_fails_at_run_time() -> None:
     found = imported("apache/demo/workflow.xml")
     lost = {
-        verdict.line.number: verdict.reasons[0]
-        for verdict in found.report
-        if verdict.status is ImportStatus.UNSUPPORTED
+        remark.line.number: remark.reasons[0] for remark in found.report if remark.status is ImportStatus.UNSUPPORTED
     }
     assert lost == {
         95: "a map-reduce job that is defined only by properties cannot be imported; write the command that starts it",
@@ -100,7 +98,7 @@ def test_decision_that_queries_hadoop_is_reported_and_fails_at_run_time() -> Non
 
 def test_unreachable_nodes_are_omitted_with_note() -> None:
     found = imported(ADVANCED)
-    left = [verdict.line.number for verdict in found.report if "the node is unreachable" in str(verdict)]
+    left = [remark.line.number for remark in found.report if "the node is unreachable" in str(remark)]
     assert left == [136, 145, 154]
     assert not [name for name in found.definition["tasks"] if name.startswith("task5")]
 

@@ -2,9 +2,9 @@
 
 A sub-DAG node with scripts becomes a small workflow with the tasks `pre`, `dag` and `post`. DAGMan retries the whole
 node, whereas a Warrener retry resumes a sub-workflow at its failed tasks. However, a task that has been cleaned up runs
-again, together with all downstream tasks, so the workflow has a no-op cleanup task for its first step. As a result,
-both scripts run on every attempt, a failed sub-DAG resumes, and a sub-DAG that its POST script rejected starts from
-scratch.
+again, together with all downstream tasks, so the workflow has a no-op cleanup task, `restart`, for its first step. As a
+result, both scripts run on every attempt, a failed sub-DAG resumes, and a sub-DAG that its POST script rejected starts
+from scratch.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from warrener_plugins.importers.dagman.submit_description import (
 
 T = TypeVar("T")
 
-DAG_DIR_ENV_VAR = "DAG_FOLDER"
+DAG_DIR_ENV_VAR = "DAG_DIR"
 """The environment variable that holds the DAG's directory. Its value comes from `params.folder`."""
 
 DAG_DIR_ENV: dict[str, Json] = {DAG_DIR_ENV_VAR: "{{ params.folder }}"}
@@ -269,13 +269,13 @@ def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Jso
         needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
         tasks["post"] = {"needs": needs, "handles_failure": True, "job": job}
     first = next(iter(tasks))
-    tasks["anew"] = {
+    tasks["restart"] = {
         "description": f"Makes a retry restart from {first}",
         "cleanup": {"of": first},
         "job": dict(NOOP_JOB),
     }
     if not before:  # A failed sub-DAG is retried in any case, and must keep its finished nodes.
-        tasks["anew"]["when"] = "tasks.dag.state == 'succeeded'"
+        tasks["restart"]["when"] = "tasks.dag.state == 'succeeded'"
     return {"tasks": tasks}
 
 

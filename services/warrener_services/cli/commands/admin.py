@@ -15,7 +15,7 @@ from warrener_services.cli.options import JsonOption
 _DOCTOR_EPILOG = """
 [bold]Examples[/bold]
   warrener admin doctor
-  warrener admin doctor --json | jq 'select(.health == "fault")'
+  warrener admin doctor --json | jq 'select(.status == "fault")'
 
 Run this on the host of the failing service, with the same environment variables. It changes nothing. The exit code is \
 1 if a check fails; warnings do not affect it.

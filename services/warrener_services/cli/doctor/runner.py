@@ -10,6 +10,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import Future
+from dataclasses import asdict
 from threading import Thread
 from typing import Any, TypeVar
 
@@ -138,8 +139,7 @@ def _build_error_finding(name: str, error: Exception) -> Finding:
 
 
 def _print_json(finding: Finding) -> None:
-    fields = {"about": finding.subject, "health": finding.status, "says": finding.message, "do": finding.remedy}
-    print_line(json.dumps(fields))
+    print_line(json.dumps(asdict(finding)))
 
 
 def _print_text(finding: Finding) -> None:
@@ -147,9 +147,9 @@ def _print_text(finding: Finding) -> None:
     row = Table.grid(padding=(0, 2, 0, 0))
     row.add_column(width=_SUBJECT_WIDTH + 2)
     row.add_column(overflow="fold")
-    about = Text.assemble((sign, style), " ", (finding.subject, "bold"))
+    subject = Text.assemble((sign, style), " ", (finding.subject, "bold"))
     row.add_row(
-        about,
+        subject,
         Text(strip_control_characters(finding.message), style="dim" if finding.status is CheckStatus.SKIPPED else ""),
     )
     if finding.remedy:

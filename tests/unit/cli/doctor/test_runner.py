@@ -28,7 +28,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def read_findings(capsys: pytest.CaptureFixture[str]) -> dict[str, dict[str, str]]:
-    return {(one := json.loads(line))["about"]: one for line in capsys.readouterr().out.splitlines()}
+    return {(one := json.loads(line))["subject"]: one for line in capsys.readouterr().out.splitlines()}
 
 
 @pytest.mark.parametrize("broker", ["amqp://", "amqp://hare:sesame@rabbit:99999/", "rabbit:5672"])
@@ -41,10 +41,10 @@ def test_invalid_urls_are_reported_along_with_other_findings(
     monkeypatch.setenv("WARRENER_STORE", store)
     assert runner.run_doctor(as_json=True)
     found = read_findings(capsys)
-    assert "WARRENER_BROKER" in found["broker"]["says"]
-    assert "WARRENER_STORE" in found["store"]["says"]
-    assert found["state directory"]["says"]
-    assert found["gateway"]["says"]
+    assert "WARRENER_BROKER" in found["broker"]["message"]
+    assert "WARRENER_STORE" in found["store"]["message"]
+    assert found["state directory"]["message"]
+    assert found["gateway"]["message"]
     assert "sesame" not in str(found)
 
 
@@ -55,11 +55,11 @@ def test_check_that_raises_is_reported_as_finding(
     monkeypatch.setattr(runner, "_CHECKS", (("one", stumbles), ("other", sees)))
     assert runner.run_doctor(as_json=True)
     found = read_findings(capsys)
-    assert found["one"]["says"] == (
+    assert found["one"]["message"] == (
         "this check failed unexpectedly: LookupError: postgresql://hare:***@db has no such thing"
     )
-    assert "report this" in found["one"]["do"]
-    assert found["other"]["says"] == "seen"
+    assert "report this" in found["one"]["remedy"]
+    assert found["other"]["message"] == "seen"
 
 
 @pytest.mark.parametrize("variable", ["WARRENER_GATEWAY", "WARRENER_LISTEN"])
@@ -88,10 +88,10 @@ def test_hung_file_system_is_reported_and_does_not_block_other_checks(
     monkeypatch.setattr(host, "_SLOW_FSYNC_S", 60.0)
     assert runner.run_doctor(as_json=True)
     found = read_findings(capsys)
-    assert "no response within 3 s" in found["mail"]["says"]
-    assert "file system" in found["mail"]["do"]
-    assert "writable" in found["state directory"]["says"]
-    assert "Warrener is not running" in found["gateway"]["says"]
+    assert "no response within 3 s" in found["mail"]["message"]
+    assert "file system" in found["mail"]["remedy"]
+    assert "writable" in found["state directory"]["message"]
+    assert "Warrener is not running" in found["gateway"]["message"]
     os.close(os.open(file, os.O_WRONLY))  # Unblock the thread that is still reading the FIFO.
 
 
@@ -109,8 +109,8 @@ def test_settings_that_discovery_failed_to_provide_are_reported(
     monkeypatch.setenv("WARRENER_JOIN", "meadow:7946")
     runner.run_doctor(as_json=True)
     found = read_findings(capsys)
-    assert found["deployment"]["health"] == "warning"
-    assert "components without a configured address were not checked" in found["deployment"]["says"]
-    assert "`warrener admin discover meadow:7946`" in found["deployment"]["do"]
-    assert "gossip has not provided" in found["broker"]["says"]
-    assert "workers do not" in found["store"]["says"]
+    assert found["deployment"]["status"] == "warning"
+    assert "components without a configured address were not checked" in found["deployment"]["message"]
+    assert "`warrener admin discover meadow:7946`" in found["deployment"]["remedy"]
+    assert "gossip has not provided" in found["broker"]["message"]
+    assert "workers do not" in found["store"]["message"]
