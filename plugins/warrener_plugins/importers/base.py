@@ -1,24 +1,29 @@
-"""Code shared by the importers.
+"""The importer interface, and the code that importers share.
 
-`ImportReport` records whether each line of the source files was translated, the reasons if it was not, and the errors
-in the files. The functions convert foreign names to valid and unique Warrener names, build placeholder jobs, and quote
-shell arguments.
+An `Importer` converts an `ImportRequest` to an `ImportResult`. Its `ImportReport` records whether each line of the
+source files was translated, the reasons if it was not, and the errors in the files. The functions convert foreign names
+to valid and unique Warrener names, build placeholder jobs, and quote shell arguments. See docs/plugins.md.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
-from collections.abc import Container, Iterable, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import chain, count
+from pathlib import Path
+from typing import ClassVar
 
-from warrener.core.errors import InvalidWorkflowError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.posix import POSIX_SHEBANG
 from warrener.core.validation import Problem, format_name, format_problems
-from warrener.fs.confined import SourceLocation
+from warrener.fs.confined import ConfinedDirectory, SourceLocation
+from warrener.plugins import PluginGroup
 
 
 class ImportStatus(StrEnum):
@@ -122,6 +127,108 @@ class ImportResult:
     """The number of imported elements of each type, for display."""
     bundle: tuple[dict[str, Json], ...] = ()
     """All definitions, if the file contains several workflows. `definition` is then the first of them."""
+    note: str = ""
+    """What the user needs in order to run the workflow. It is shown after the workflow is written to a file."""
+
+    def format_counts(self) -> str:
+        """Describe what was imported, such as `3 nodes, 1 retry`."""
+        return format_counts(self.counts)
+
+
+def format_counts(counts: Mapping[str, int]) -> str:
+    """Format numbers of things, which are given by their regular English plurals."""
+    return ", ".join(
+        f"1 {re.sub('ies$', 'y', plural).removesuffix('s')}" if number == 1 else f"{number} {plural}"
+        for plural, number in counts.items()
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ImportRequest:
+    """The file to import, and the options of `warrener workflows import`.
+
+    Attributes:
+        file: The path of the file, as the user wrote it.
+        name: The name for the workflow (`--name`). By default, the importer derives it from the file.
+        directory: The root of all files that may be read (`--dir`). Use `open_directory` to read them.
+        properties: Values for the variables in the file, or options of the importer (`--property NAME=VALUE`).
+        config: A file with more properties (`--config`).
+        rescue: A file that lists the completed work, which the workflow should skip (`--rescue`).
+        time_scale: The factor for recorded durations (`--time-scale`).
+        real: Whether recorded tasks are replayed as jobs instead of function calls (`--real`).
+    """
+
+    file: str
+    name: str | None = None
+    directory: Path | None = None
+    properties: Mapping[str, str] = field(default_factory=dict)
+    config: Path | None = None
+    rescue: Path | None = None
+    time_scale: float = 1.0
+    real: bool = False
+
+    def open_directory(self) -> ConfinedDirectory:
+        """Return a reader that cannot leave `directory`, or by default the directory of the file.
+
+        Imported files are untrusted, so an importer must read the files that they refer to in this way.
+        """
+        return ConfinedDirectory(self._root, display_path=str(self._root))
+
+    def get_relative_path(self, path: str | Path) -> str:
+        """Convert a path from the command line to a path in `open_directory`."""
+        return os.path.relpath(path, self._root)
+
+    @property
+    def _root(self) -> Path:
+        return self.directory or Path(self.file).parent
+
+
+class Importer(ABC):
+    """The base class for importers, which convert the files of another system to workflows.
+
+    The name of the entry point in the group `warrener.importers` is the value of `warrener workflows import --from`.
+    """
+
+    file_patterns: ClassVar[tuple[str, ...]] = ()
+    """Glob patterns for the file names that select this importer without `--from`, such as `*.dag`."""
+    options: ClassVar[tuple[str, ...]] = ()
+    """The format-specific options that the importer supports. The command rejects the others.
+
+    These are `--check`, which requires a report, `--rescue-of`, which requires `build_rescue_file`, and the options in
+    `ImportRequest` other than `--name`.
+    """
+
+    @abstractmethod
+    def convert(self, request: ImportRequest) -> ImportResult:
+        """Convert a file. This must not write files, run the file's commands, or contact a gateway.
+
+        A construct that cannot be converted is not an error. Record it with `ImportReport.set_status`, so that the
+        user sees it and `--submit` refuses the workflow. The command validates the returned definition.
+
+        Args:
+            request: The file and the options.
+
+        Returns:
+            The workflow definition, with the report for the source lines.
+
+        Raises:
+            InvalidRequestError: If the file is unreadable or malformed. The message must name the file.
+        """
+
+    def build_rescue_file(self, request: ImportRequest, run: str) -> str:
+        """Return a file with which the other system can continue where a run of the imported workflow ended.
+
+        Args:
+            request: The file and the options with which the workflow was imported.
+            run: The ID of the run, or a unique prefix of it.
+
+        Raises:
+            InvalidRequestError: If the run does not belong to this file, or the format has no rescue files.
+        """
+        raise InvalidRequestError(f"{request.file}: this format has no rescue files, so {run} cannot be exported")
+
+
+IMPORTERS = PluginGroup("warrener.importers", "importer", Importer)
 
 
 _MAX_NAME_LENGTH = 120

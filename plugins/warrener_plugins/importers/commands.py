@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import sys
-from enum import StrEnum
+from collections import Counter
+from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.plugins import PluginError
+from warrener_services.cli.commands.submit import submit_definition
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
-    from warrener.core.json_utils import Json
     from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener_plugins.importers.base import ImportResult, LineResult
 
 _EPILOG = """
 [bold]HTCondor DAGMan[/bold]
@@ -44,31 +48,12 @@ cheap function call, which needs a worker for the replay app:
   warrener up --app warrener.replay --slots 32
   python -m warrener.replay               # in a cluster
 """
+_DEFAULT_FORMAT = "wfformat"
+_MAX_HEADER_COMMENTS = 1000
 _PropertiesOption = Annotated[
     list[str] | None,
     typer.Option("--property", "-D", metavar="NAME=VALUE", help="Set an Oozie property, overriding property files."),
 ]
-
-
-class ImportFormat(StrEnum):
-    """The formats that can be imported."""
-
-    DAGMAN = "dagman"
-    OOZIE = "oozie"
-    WFFORMAT = "wfformat"
-
-
-class ImportReport(Protocol):
-    """The result of an import."""
-
-    @property
-    def definition(self) -> dict[str, Json]: ...
-
-    def format_header_comments(self) -> str:
-        """Return comments for the top of the written workflow."""
-
-    def print_summary(self, output: Path | None) -> None:
-        """Print what was written, and what is needed to run it."""
 
 
 @command(_EPILOG)
@@ -76,8 +61,10 @@ def import_(
     file: Annotated[str, typer.Argument(metavar="FILE", help="A DAGMan, Oozie or WfFormat file, or - for stdin.")],
     *,
     source: Annotated[
-        ImportFormat | None,
-        typer.Option("--from", help="The format. Default: dagman for .dag, oozie for .xml, else wfformat."),
+        str | None,
+        typer.Option(
+            "--from", metavar="FORMAT", help="The importer. Default: dagman for .dag, oozie for .xml, else wfformat."
+        ),
     ] = None,
     check: Annotated[bool, typer.Option("--check", help="Only report how each line would be converted.")] = False,
     directory: Annotated[
@@ -109,107 +96,69 @@ def import_(
     as_json: JsonOption = False,
 ) -> None:
     """Convert a DAGMan, Oozie or WfFormat file into a workflow."""
-    from warrener_plugins.importers.importing import (
-        DagImportReport,
-        build_dagman_rescue_file,
-        import_dag_file,
-        import_execution_file,
-        import_oozie_file,
-    )
+    from warrener_plugins.importers.base import IMPORTERS, ImportRequest
 
-    source, submission = source or _detect_format(file), SubmitOptions(key, watch, as_json)
-    _check_destination(submission, output, submit=submit, check=check)
-    _check_source(
-        source, has_properties=bool(properties or config), has_replay_options=real or time_scale != 1,
-        has_dag_options=bool(rescue or rescue_of), has_file_options=check or directory,
-    )  # fmt: skip
-    if source is ImportFormat.WFFORMAT:
-        result: ImportReport = import_execution_file(file, time_scale, real=real, name=name)
-    else:
-        is_oozie = source is ImportFormat.OOZIE
-        foreign = (
-            import_oozie_file(file, directory, name, properties or [], config)
-            if is_oozie
-            else import_dag_file(file, directory, rescue, name)
+    if not submit and (watch or key is not None):
+        raise InvalidRequestError("--watch and --key require --submit")
+    if as_json and not (check or submit):
+        raise InvalidRequestError("--json requires --check or --submit; workflows are written as YAML")
+    if submit and output is not None:
+        raise InvalidRequestError(
+            "--submit and --output cannot be combined; write the workflow first, then use `warrener submit`"
         )
-        if check:
-            _validate_result(foreign, file)
-            raise typer.Exit(foreign.print_report(as_json=as_json))
-        if isinstance(foreign, DagImportReport) and rescue_of is not None:
-            _write_output(build_dagman_rescue_file(foreign, rescue_of), output)
-            return
-        if submit:
-            foreign.require_lossless()
-        if foreign.imported.bundle:
-            _write_bundle(foreign, foreign.imported.bundle, output)
-            return
-        result = foreign
-    _submit_or_write(result, file, output, submission if submit else None)
-
-
-def _detect_format(file: str) -> ImportFormat:
-    name = Path(file).name
-    if ".dag" in name:
-        return ImportFormat.DAGMAN
-    return ImportFormat.OOZIE if name.endswith(".xml") else ImportFormat.WFFORMAT
-
-
-def _check_destination(submission: SubmitOptions, output: Path | None, *, submit: bool, check: bool) -> None:
-    """Reject conflicting options for the destination of the workflow."""
-    key, watch, as_json = submission
-    _check_options(
-        ("--watch and --key require --submit", not submit and (watch or key is not None)),
-        ("--json requires --check or --submit; workflows are written as YAML", as_json and not (check or submit)),
-        (
-            "--submit and --output cannot be combined; write the workflow first, then use `warrener submit`",
-            submit and output is not None,
-        ),
+    source = source or _detect_format(file)
+    importer = IMPORTERS.load(source)()
+    format_options = {
+        "--check": check,
+        "--dir": directory,
+        "--property": properties,
+        "--config": config,
+        "--rescue": rescue,
+        "--rescue-of": rescue_of,
+        "--time-scale": time_scale != 1,
+        "--real": real,
+    }
+    if unsupported := [option for option, value in format_options.items() if value and option not in importer.options]:
+        raise InvalidRequestError(
+            f"{unsupported[0]} does not apply to the format {source}; remove it, or set the format with --from"
+        )
+    request = ImportRequest(
+        file, name, directory, _parse_properties(properties or []), config, rescue, time_scale, real
     )
+    if rescue_of is not None and not check:
+        _write_output(importer.build_rescue_file(request, rescue_of), output)
+        return
+    result = importer.convert(request)
+    if check:
+        _validate(result, file)
+        raise typer.Exit(_print_report(result, as_json=as_json))
+    if submit:
+        _require_submittable(result, file)
+        submit_definition(_validate(result, file), key=key, watch=watch, as_json=as_json)
+    else:
+        _write_result(result, file, output)
 
 
-def _check_source(
-    source: ImportFormat,
-    *,
-    has_properties: bool,
-    has_replay_options: bool,
-    has_dag_options: bool,
-    has_file_options: object,
-) -> None:
-    """Reject options that do not apply to the file's format."""
-    is_execution = source is ImportFormat.WFFORMAT
-    message = (
-        "--check and --dir apply only to DAGMan and Oozie files, and --rescue and --rescue-of only to DAGMan files"
-    )
-    _check_options(
-        ("--property and --config apply only to Oozie files", has_properties and source is not ImportFormat.OOZIE),
-        (
-            "--time-scale and --real apply only to WfFormat executions",
-            has_replay_options and not is_execution,
-        ),
-        (
-            f"{message}; set the format with --from dagman or --from oozie",
-            is_execution and bool(has_dag_options or has_file_options),
-        ),
-        ("--rescue and --rescue-of apply only to DAGMan files", source is ImportFormat.OOZIE and has_dag_options),
-    )
+def _detect_format(file: str) -> str:
+    """Return the first importer, in name order, that has a pattern for the file's name."""
+    from warrener_plugins.importers.base import IMPORTERS
+
+    for name in IMPORTERS.list_names():
+        try:
+            if any(fnmatchcase(Path(file).name, pattern) for pattern in IMPORTERS.load(name).file_patterns):
+                return name
+        except PluginError as error:
+            print_stderr(f"warning: {error}")
+    return _DEFAULT_FORMAT
 
 
-def _check_options(*conflicts: tuple[str, bool]) -> None:
-    """Raise `InvalidRequestError` with the message of the first conflict that applies."""
-    for message, is_conflict in conflicts:
-        if is_conflict:
-            raise InvalidRequestError(message)
+def _parse_properties(pairs: list[str]) -> dict[str, str]:
+    if any("=" not in pair for pair in pairs):
+        raise InvalidRequestError("--property: write NAME=VALUE")
+    return dict(pair.split("=", 1) for pair in pairs)
 
 
-class SubmitOptions(NamedTuple):
-    """The options that apply with `--submit`."""
-
-    key: str | None
-    watch: bool
-    as_json: bool
-
-
-def _validate_result(result: ImportReport, file: str) -> WorkflowDefinition:
+def _validate(result: ImportResult, file: str) -> WorkflowDefinition:
     """Validate an imported workflow like a submission. Raise `InvalidWorkflowError` if it is invalid."""
     from warrener.core.validation import format_path
     from warrener.workflow.planning.definition import WorkflowDefinition
@@ -219,34 +168,85 @@ def _validate_result(result: ImportReport, file: str) -> WorkflowDefinition:
     )
 
 
-def _submit_or_write(result: ImportReport, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
-    """Validate the imported workflow, then submit it or write it."""
+def _print_report(result: ImportResult, *, as_json: bool) -> int:
+    """Print the status of each source line. Return the exit code, which is 1 if any line is unsupported."""
+    from warrener_plugins.importers.base import ImportStatus
+
+    totals = Counter(item.status for item in result.report)
+    if as_json:
+        lines = [
+            {
+                "file": item.line.file,
+                "line": item.line.number,
+                "text": item.excerpt,
+                "status": item.status.value,
+                "reasons": item.reasons,
+            }
+            for item in result.report
+        ]
+        print_json({**result.counts, "lines": lines})
+    else:
+        for item in result.report:
+            print_line(str(item))
+        statuses = ", ".join(f"{totals[status]} {status}" for status in ImportStatus if totals[status])
+        print_stderr(f"{result.format_counts()}. {statuses}.")
+    return 1 if totals[ImportStatus.UNSUPPORTED] else 0
+
+
+def _require_submittable(result: ImportResult, file: str) -> None:
+    """Raise `InvalidRequestError` if submitting the workflow would behave differently from the original."""
+    from warrener_plugins.importers.base import ImportStatus
+
+    if "schedule" in result.definition:
+        raise InvalidRequestError(
+            f"{file} has a schedule: write the workflow with --output, then use `warrener deploy`"
+        )
+    if result.bundle:
+        raise InvalidRequestError(f"{file} has several workflows: write them with --output, then submit or deploy each")
+    if unsupported := [item for item in result.report if item.status is ImportStatus.UNSUPPORTED]:
+        raise InvalidRequestError(
+            f"{file}: {len(unsupported)} of its lines cannot be converted; the first is {unsupported[0]}. "
+            "Write the workflow with --output, review it, and submit that file"
+        )
+
+
+def _write_result(result: ImportResult, file: str, output: Path | None) -> None:
+    """Write the workflow to stdout or a file, or a bundle to stdout or a directory, and print a summary."""
     from warrener.client.builder import dump_yaml
-    from warrener_services.cli.commands.submit import submit_definition
+    from warrener_plugins.importers.base import ImportStatus
 
-    definition = _validate_result(result, file)
-    if submission:
-        submit_definition(definition, **submission._asdict())
-        return
-    _write_output(result.format_header_comments() + dump_yaml(result.definition), output)
-    result.print_summary(output)
-
-
-def _write_bundle(result: ImportReport, definitions: tuple[dict[str, Json], ...], directory: Path | None) -> None:
-    from warrener.client.builder import dump_yaml
-
-    if directory is None:
-        _write_output(result.format_header_comments() + "---\n".join(map(dump_yaml, definitions)), None)
+    lossy = [item for item in result.report if item.status in (ImportStatus.PARTIAL, ImportStatus.UNSUPPORTED)]
+    header = _format_header_comments(file, lossy)
+    if not result.bundle:
+        _validate(result, file)
+        _write_output(header + dump_yaml(result.definition), output)
+    elif output is None:
+        _write_output(header + "---\n".join(map(dump_yaml, result.bundle)), None)
     else:
         try:
-            directory.mkdir(exist_ok=True)
+            output.mkdir(exist_ok=True)
         except OSError as error:
-            raise InvalidRequestError(f"--output {directory}: a bundle needs a directory: {error.strerror}") from error
-        for definition in definitions:
-            _write_output(
-                result.format_header_comments() + dump_yaml(definition), directory / f"{definition['workflow']}.yaml"
-            )
-    result.print_summary(directory)
+            raise InvalidRequestError(f"--output {output}: a bundle needs a directory: {error.strerror}") from error
+        for definition in result.bundle:
+            _write_output(header + dump_yaml(definition), output / f"{definition['workflow']}.yaml")
+    if output is not None:
+        print_line(f"{output} has {result.format_counts()}.")
+        if result.note:
+            print_stderr(result.note)
+    if lossy:
+        lines = "1 line was" if len(lossy) == 1 else f"{len(lossy)} lines were"
+        print_stderr(f"{lines} not fully converted: warrener workflows import {file} --check")
+
+
+def _format_header_comments(file: str, lossy: list[LineResult]) -> str:
+    """Return YAML comments for the top of the workflow file, listing the lines that were not fully converted."""
+    if not lossy:
+        return ""
+    lines = [f"Imported from {Path(file).name}. These lines were not fully converted:"]
+    lines += map(str, lossy[:_MAX_HEADER_COMMENTS])
+    if len(lossy) > _MAX_HEADER_COMMENTS:
+        lines.append(f"… and {len(lossy) - _MAX_HEADER_COMMENTS} more lines")
+    return "".join(f"# {line}\n" for line in lines)
 
 
 def _write_output(text: str, output: Path | None) -> None:

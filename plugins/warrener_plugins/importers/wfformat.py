@@ -11,12 +11,13 @@ import json
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from warrener.client.builder import Workflow
-from warrener.core.errors import InvalidWorkflowError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.validation import (
     MAX_PROBLEMS,
     JsonPath,
@@ -28,12 +29,22 @@ from warrener.core.validation import (
     format_problems,
     suggest_name,
 )
+from warrener.workflow.loader import read_source_file
 from warrener.workflow.planning.graph import find_cycle, format_cycle
-from warrener_plugins.importers.base import build_task_names, sanitize_workflow_name
+from warrener_plugins.importers.base import (
+    Importer,
+    ImportReport,
+    ImportRequest,
+    ImportResult,
+    build_task_names,
+    sanitize_workflow_name,
+)
+from warrener_services.cli.parsing import read_stdin
 
 SCHEMA_VERSION = "1.5"
 
 _REPLAY_FUNCTION = "replay.wait"
+_MAX_TIME_SCALE = 1e9
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,3 +223,38 @@ def build_replay_workflow(
 
 def _build_wait_call(seconds: float) -> dict[str, Any]:
     return {"call": {"function": _REPLAY_FUNCTION, "args": {"seconds": seconds}}}
+
+
+# ── The plug-in ─────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _ReplayImportResult(ImportResult):
+    total_duration_s: float
+
+    def format_counts(self) -> str:
+        return f"{ImportResult.format_counts(self)}, lasting {self.total_duration_s:.6g} s in total"
+
+
+class WfFormatImporter(Importer):
+    """Imports a recorded execution from a file, or from stdin if the file is `-`."""
+
+    options = ("--time-scale", "--real")
+
+    def convert(self, request: ImportRequest) -> ImportResult:
+        time_scale = request.time_scale
+        if not 0 < time_scale <= _MAX_TIME_SCALE:
+            raise InvalidRequestError(f"--time-scale {time_scale:g}: the factor must be above 0 and at most 1e9")
+        if request.file == "-":
+            execution = parse_execution(read_stdin(), "stdin")
+        else:
+            execution = parse_execution(read_source_file(Path(request.file), request.file), request.file)
+        workflow = build_replay_workflow(execution, time_scale=time_scale, real=request.real, name=request.name)
+        note = "Its tasks need a worker for the replay app: warrener up --app warrener.replay --slots 32"
+        return _ReplayImportResult(
+            workflow.definition(),
+            ImportReport(),
+            {"tasks": len(execution.tasks)},
+            note="" if request.real else note,
+            total_duration_s=sum(task.duration_s for task in execution.tasks) * time_scale,
+        )

@@ -19,7 +19,7 @@ from warrener.core.task_states import TaskState
 from warrener.fs.confined import ConfinedDirectory
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import ImportResult
-from warrener_plugins.importers.oozie.importer import import_oozie
+from warrener_plugins.importers.oozie.workflow import import_oozie
 
 SHELL = "<shell><exec>true</exec></shell>"
 END = '<kill name="kill"><message>no</message></kill><end name="end"/>'

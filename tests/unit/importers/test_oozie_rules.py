@@ -12,7 +12,7 @@ from tests.support.oozie_reference import OozieTokenWalk, has_succeeded, list_at
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import SchedulerHarness
 from warrener.fs.confined import ConfinedDirectory
-from warrener_plugins.importers.oozie.importer import import_oozie
+from warrener_plugins.importers.oozie.workflow import import_oozie
 
 if TYPE_CHECKING:
     import pytest

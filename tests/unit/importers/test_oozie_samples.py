@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.fs.confined import ConfinedDirectory
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import ImportResult, ImportStatus
-from warrener_plugins.importers.oozie.importer import import_oozie
+from warrener_plugins.importers.oozie.workflow import import_oozie
 
 FILES = Path(__file__).parent / "oozie"
 ADVANCED = "oozie-to-airflow/advancedflow-workflow.xml"

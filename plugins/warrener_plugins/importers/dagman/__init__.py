@@ -5,5 +5,6 @@ parser.py              parses DAG commands, and follows includes, splices and su
 graph.py               flattens splices into one graph, and handles rescue files
 submit_description.py  parses submit descriptions, including macros and conditionals
 jobs.py                builds the shell commands for a node, its scripts and its sub-DAG
-translator.py          builds the workflow definition; `import_dag` is the entry point
+translator.py          builds the workflow definition
+importer.py            the `Importer` plug-in
 """

@@ -24,6 +24,7 @@ from warrener_plugins.importers.base import (
     ImportStatus,
     build_failing_job,
     build_task_names,
+    format_counts,
     make_unique_name,
     sanitize_workflow_name,
 )
@@ -372,6 +373,11 @@ class DagImportResult(ImportResult):
     """The result of importing a DAG, including its flattened graph."""
 
     graph: DagGraph
+
+    def format_counts(self) -> str:
+        counts = dict(self.counts)
+        done = counts.pop("done")
+        return format_counts(counts) + (f", {done} done" if done else "")
 
 
 def import_dag(

@@ -9,9 +9,10 @@ expressions.py           translates `${…}` to Warrener expressions and templat
 properties.py            converts Oozie properties to workflow parameters
 actions.py               converts actions to jobs
 translator.py            builds the tasks, including their retries and SLA deadlines
-importer.py              imports a workflow together with its sub-workflows
+workflow.py              imports a workflow together with its sub-workflows
 coordinator.py           imports coordinators and bundles, which start workflows by time and data availability
 coordinator_datasets.py  translates the data sets and input events of a coordinator
 coordinator_schedule.py  translates the frequency and the controls of a coordinator
 coordinator_scope.py     evaluates the properties and expressions of a coordinator
+importer.py              the `Importer` plug-in
 """

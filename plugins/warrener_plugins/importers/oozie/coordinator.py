@@ -43,12 +43,6 @@ from warrener_plugins.importers.oozie.coordinator_schedule import (
 from warrener_plugins.importers.oozie.coordinator_scope import PropertyScope, evaluate_constant
 from warrener_plugins.importers.oozie.document import XmlElement, check_namespace, parse_xml
 from warrener_plugins.importers.oozie.expressions import UntranslatableError
-from warrener_plugins.importers.oozie.importer import (
-    SUSPEND_PROPERTY,
-    WorkflowImporter,
-    import_oozie,
-    iter_candidate_files,
-)
 from warrener_plugins.importers.oozie.properties import (
     Property,
     PropertyResolver,
@@ -58,6 +52,12 @@ from warrener_plugins.importers.oozie.properties import (
     load_config,
 )
 from warrener_plugins.importers.oozie.translator import END_TASK, translate_sla
+from warrener_plugins.importers.oozie.workflow import (
+    SUSPEND_PROPERTY,
+    WorkflowImporter,
+    import_oozie,
+    iter_candidate_files,
+)
 
 _COORDINATOR_ELEMENTS = ("parameters", "controls", "datasets", "input-events", "input-logic", "output-events", "action")
 

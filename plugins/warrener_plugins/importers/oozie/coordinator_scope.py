@@ -23,8 +23,8 @@ from warrener_plugins.importers.oozie.expressions import (
     quote_literal,
     translate_expression,
 )
-from warrener_plugins.importers.oozie.importer import reject_action_output
 from warrener_plugins.importers.oozie.properties import MAX_VALUE_LENGTH, Property
+from warrener_plugins.importers.oozie.workflow import reject_action_output
 
 NOMINAL_TIME = "run.logical_time"
 OOZIE_TIME_FILTER = "date('%Y-%m-%dT%H:%MZ', 'UTC')"
