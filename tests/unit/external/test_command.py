@@ -11,11 +11,28 @@ import pytest
 import yaml
 
 from tests.support.external_job_harness import ExternalJobHarness, read_doc_example
+from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
+from warrener.external.base import ADAPTERS
 from warrener.messages.reports import AttemptOutcome
 from warrener_plugins.external import executor
+from warrener_plugins.testing.external_adapters import ExternalAdapterConformance
 
 NAP = yaml.safe_load(read_doc_example("yaml", "systems:"))["systems"]["command-nap"]
+
+
+class TestCommandAdapter(ExternalAdapterConformance):
+    @pytest.fixture
+    def create_adapter(self, tmp_path: Path) -> Any:
+        return lambda: ADAPTERS.load("command")({**NAP, "env": {"JOBS": str(tmp_path)}}, Settings())
+
+    @pytest.fixture
+    def short_job_args(self) -> Any:
+        return {"seconds": 0}
+
+    @pytest.fixture
+    def long_job_args(self) -> Any:
+        return {"seconds": 60}
 
 
 def naps(directory: Path, **options: Any) -> ExternalJobHarness:

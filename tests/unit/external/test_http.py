@@ -13,6 +13,9 @@ import pytest
 
 from tests.support.external_job_harness import ExternalJobHarness
 from warrener.client.requests import HttpRequest
+from warrener.config.settings import Settings
+from warrener.external.base import ADAPTERS
+from warrener_plugins.testing.external_adapters import ExternalAdapterConformance
 
 
 class Jobs(BaseHTTPRequestHandler):
@@ -22,7 +25,7 @@ class Jobs(BaseHTTPRequestHandler):
         args = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.heard = self.headers
         number = self.server.keys.setdefault(self.headers["Idempotency-Key"], len(self.server.keys))
-        self.server.jobs.setdefault(f"/jobs/{number}", {"state": "QUEUED", "output": args})
+        self.server.jobs.setdefault(f"/jobs/{number}", {"state": args.get("state", "QUEUED"), "output": args})
         self.answer(self.server.status, {"job": {"id": number}, "by": self.headers["Authorization"]})
 
     def do_GET(self) -> None:
@@ -44,6 +47,22 @@ def service() -> Iterator[Any]:
         Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()
+
+
+class TestHttpAdapter(ExternalAdapterConformance):
+    @pytest.fixture
+    def create_adapter(self, service: Any) -> Any:
+        url = f"http://127.0.0.1:{service.server_port}/jobs"
+        options = {"launch": url, "poll": url + "/{id}", "id_field": "job.id"}
+        return lambda: ADAPTERS.load("http")(options, Settings(stage_hosts="127.0.0.1"))
+
+    @pytest.fixture
+    def short_job_args(self) -> Any:
+        return {"state": "SUCCEEDED"}
+
+    @pytest.fixture
+    def long_job_args(self) -> Any:
+        return {}
 
 
 def served(directory: Path, service: Any, **more: Any) -> ExternalJobHarness:

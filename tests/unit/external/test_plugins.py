@@ -24,6 +24,7 @@ from warrener.external import registry
 from warrener.external.registry import get_adapter
 from warrener.plugins import list_entry_points
 from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener_plugins.testing.converters import ConverterConformance
 
 SPOOL = {"external": {"name": "spool"}}
 READER = {"external": {"name": "spool", "args": {"of": "tasks.a.output is {{ tasks.a.output }}"}}}
@@ -42,6 +43,12 @@ def entry_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pa
     yield info / "entry_points.txt"
     list_entry_points.cache_clear()
     sys.modules.pop("spool", None)
+
+
+class TestDocumentedConverter(ConverterConformance):
+    @pytest.fixture
+    def name(self) -> str:
+        return "csv-to-json"
 
 
 def parsed(**tasks: Any) -> WorkflowDefinition:

@@ -6,7 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from warrener_services.cli.launch.up import _load_local_settings
+from tests.support.plugins import register_plugin
+from warrener import InvalidSettingsError, Worker
+from warrener.config.settings import Settings
+from warrener_services.cli.launch.up import _load_local_settings, _load_plugin_workers
 
 
 def test_up_logs_only_warnings_unless_configured_otherwise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -15,3 +18,15 @@ def test_up_logs_only_warnings_unless_configured_otherwise(tmp_path: Path, monke
     assert _load_local_settings(None, tmp_path, verbose=True).log == "info"
     monkeypatch.setenv("WARRENER_LOG", "debug")
     assert _load_local_settings(None, tmp_path).log == "debug"
+
+
+def test_plugins_add_workers_and_broken_plugin_is_skipped(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    register_plugin(monkeypatch, "warrener.executors", "broken", "no_such_module:Provider")
+    (tmp_path / "external.yaml").write_text("systems: {http-lab: {launch: 'https://lab.example.org/jobs'}}")
+    monkeypatch.setenv("WARRENER_EXTERNAL_SYSTEMS", str(tmp_path / "external.yaml"))
+    assert [worker[:2] for worker in _load_plugin_workers(Settings.read(), [])] == [("external", "http-lab")]
+    assert "'broken' cannot be imported" in capsys.readouterr().err
+    with pytest.raises(InvalidSettingsError, match="http-lab is also the name of an app"):
+        _load_plugin_workers(Settings.read(), [Worker("http-lab")])

@@ -1,0 +1,68 @@
+"""The conformance suite for CLI commands."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from functools import cache
+from typing import Any
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from warrener import plugins
+from warrener_services.cli.__main__ import app
+from warrener_services.cli.groups import COMMANDS, ExtensibleGroup
+
+_HEAVY_MODULES = ("asyncio", "httpx", "jinja2", "pydantic", "sqlalchemy", "yaml")
+
+
+class CommandConformance:
+    """Tests that a command or group works in the CLI and follows its conventions. Override the fixture `name`."""
+
+    @pytest.fixture
+    def name(self) -> str:
+        """Return the name of an installed entry point, such as `runs.provenance`."""
+        raise NotImplementedError
+
+    def test_entry_point_loads(self, name: str) -> None:
+        typer.main.get_command(COMMANDS.load_instance(name))
+
+    def test_parent_group_has_no_other_command_with_that_name(self, name: str) -> None:
+        parent_name, _, word = name.rpartition(".")
+        if parent_name:
+            parent = typer.main.get_command(COMMANDS.load_instance(parent_name))
+            assert isinstance(parent, ExtensibleGroup), f"{parent_name} is not a group from create_group"
+            assert word not in parent.commands
+
+    def test_help_has_description_and_example(self, name: str) -> None:
+        for command in _iter_commands(typer.main.get_command(COMMANDS.load_instance(name))):
+            assert command.help, f"{command.name} has no docstring"
+            assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), command.name
+
+    def test_unknown_option_is_a_usage_error(self, name: str) -> None:
+        result = CliRunner().invoke(app, [*name.split("."), "--no-such-option"])
+        assert (result.exit_code, "No such option" in result.stderr) == (2, True)
+
+    def test_module_imports_no_heavy_library(self, name: str) -> None:
+        """A help screen imports the modules of all commands that it lists."""
+        (module,) = (
+            one.module for one in plugins.list_entry_points() if (one.group, one.name) == (COMMANDS.group, name)
+        )
+        assert _list_heavy_imports(module) == [], "import these inside the command's function"
+
+
+def _iter_commands(command: Any) -> Iterator[Any]:
+    yield command
+    for child in getattr(command, "commands", {}).values():
+        yield from _iter_commands(child)
+
+
+@cache
+def _list_heavy_imports(module: str) -> list[str]:
+    code = f"import sys; sys.path = {sys.path!r}; import {module}; print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)  # noqa: S603 - our code
+    return [name for name in _HEAVY_MODULES if name in done.stdout.split()]
