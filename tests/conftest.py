@@ -11,12 +11,10 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import nullcontext
-from functools import cache
 from pathlib import Path
 
 import pytest
 import structlog
-import typer.testing
 from hypothesis import settings
 
 from tests.support import sampling
@@ -44,8 +42,6 @@ structlog.configure(
         structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback),
     ]
 )
-# CliRunner would build all commands from their type hints again for every invocation, which takes 0.2 s.
-typer.testing._get_command = cache(typer.testing._get_command)
 
 _UNIT_DIR = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # pytest-xdist sets it, and commands would truncate their output lines.

@@ -7,6 +7,7 @@ import sys
 from types import SimpleNamespace
 
 import pytest
+import typer
 from typer.testing import CliRunner
 
 from tests.support.plugins import register_documented_plugin, register_plugin
@@ -14,7 +15,7 @@ from warrener.client.sync_client import Client
 from warrener.plugins import PluginError
 from warrener_plugins.testing.commands import CommandConformance
 from warrener_services.cli.__main__ import app
-from warrener_services.cli.groups import COMMANDS, command
+from warrener_services.cli.groups import COMMANDS
 
 
 class TestOurCommands(CommandConformance):
@@ -33,14 +34,10 @@ def test_plugin_adds_command_at_any_level(monkeypatch: pytest.MonkeyPatch, name:
     assert word in CliRunner().invoke(app, [*group, "--help"]).stdout
 
 
-def _take_unsupported_type(value: dict[object, object]) -> None:
-    pass
-
-
-@pytest.mark.parametrize("reference", ["no_such_module:app", "json:loads", "invalid_command:app"])
+@pytest.mark.parametrize("reference", ["no_such_module:app", "json:loads", "empty_command:app"])
 @pytest.mark.parametrize("name", ["broken", "runs.broken"])
 def test_broken_plugin_breaks_only_its_own_command(monkeypatch: pytest.MonkeyPatch, name: str, reference: str) -> None:
-    monkeypatch.setitem(sys.modules, "invalid_command", SimpleNamespace(app=command()(_take_unsupported_type)))
+    monkeypatch.setitem(sys.modules, "empty_command", SimpleNamespace(app=typer.Typer()))
     register_plugin(monkeypatch, COMMANDS.group, name, reference)
     *group, word = name.split(".")
     listed = CliRunner().invoke(app, [*group, "--help"])
