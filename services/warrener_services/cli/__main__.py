@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener_services.cli.formatting.terminal import print_error
 from warrener_services.cli.groups import ExtensibleGroup
 
 _EPILOG = "Get started: run `warrener up`, then `warrener submit FILE --watch`."
@@ -98,8 +99,6 @@ def main() -> None:
     try:
         app()
     except WarrenerError as error:
-        from warrener_services.cli.formatting.terminal import print_error
-
         print_error(error)
         sys.exit(2 if isinstance(error, InvalidRequestError) else 1)
     except OSError as error:

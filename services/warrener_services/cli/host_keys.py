@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import re
-import sys
 from urllib.parse import urlsplit
-
-import typer
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.ssh.connections import SshHost
 from warrener.ssh.known_hosts import fetch_host_key, pin_host_key
-from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
+from warrener_services.cli.formatting.terminal import confirm, print_json, print_line, print_stderr
 
 _HOST_PATTERN = re.compile(r"(?:[\w.-]+@)?([a-z0-9._-]{1,255})(?::([0-9]{1,5}))?")
 _MAX_PORT = 65_535
@@ -40,12 +37,11 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
             "the host's key does not match --fingerprint, so it was not pinned; contact the host's administrators"
         )
     if is_new and not fingerprint:
-        if not sys.stdin.isatty():
-            raise InvalidRequestError(
-                "cannot ask for confirmation without a terminal: "
-                "use --fingerprint with the value that the host's administrators publish"
-            )
-        typer.confirm("Does this match the fingerprint that the host's administrators publish?", abort=True, err=True)
+        confirm(
+            "Does this match the fingerprint that the host's administrators publish?",
+            without_terminal="cannot ask for confirmation without a terminal: "
+            "use --fingerprint with the value that the host's administrators publish",
+        )
     if is_new:
         try:
             pin_host_key(settings.ssh_dir, offered)

@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
+from itertools import count
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.errors import InvalidRequestError
+from warrener.core.sizes import format_size, parse_size
+from warrener_services.cli.formatting.terminal import (
+    format_duration,
+    format_one_line,
+    print_line,
+    print_stderr,
+    print_table,
+)
 from warrener_services.cli.groups import command
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import (
+    JsonOption,
+    open_client,
+)
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -74,9 +89,6 @@ def clean_site(
 
     With `on_target`, clean the worker's target, which may have its own file system.
     """
-    import sys
-
-    from warrener.core.errors import InvalidRequestError
     from warrener.fs.retention import CleanupResult, select_removals
     from warrener_services.job_submission.factory import create_provider
 
@@ -120,12 +132,10 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
     """Yield the cleaner of a remote target, or else that of this host's site."""
     import asyncio
 
-    from warrener.client.sync_client import Client
-    from warrener.core.errors import InvalidRequestError
     from warrener.fs.site import SiteLayout
     from warrener.maintenance.site_cleanup import SiteCleaner
 
-    with Client() as client:
+    with open_client() as client:
         get_statuses = _build_run_end_lookup(client.list_run_completions)
         if remote is None:
             site = SiteLayout(settings.site, settings.site_dir)
@@ -145,8 +155,6 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> RetentionPolicy:
     """Build a retention policy from the options. Raise `InvalidRequestError` if one is invalid."""
-    from warrener.core.errors import InvalidRequestError
-    from warrener.core.sizes import parse_size
     from warrener.fs.retention import RetentionPolicy
     from warrener.scheduling.retries import parse_duration
 
@@ -171,9 +179,6 @@ def _build_run_end_lookup(
 
 def _create_progress_callback() -> Callable[[], None]:
     """Return a callback that shows a file count on the terminal, so that a long scan does not look like a hang."""
-    import sys
-    from itertools import count
-
     if not sys.stderr.isatty():
         return lambda: None
     files = count(1)
@@ -190,9 +195,6 @@ def _create_progress_callback() -> Callable[[], None]:
 
 
 def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int) -> None:
-    from warrener.core.sizes import format_size
-    from warrener_services.cli.formatting.terminal import format_duration, format_one_line, print_line, print_table
-
     if not candidates:
         print_line(f"Nothing to delete in {where} ({format_size(free_bytes)} free).")
         return
@@ -212,8 +214,6 @@ def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int
 
 
 def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
-    from warrener_services.cli.formatting.terminal import print_line, print_stderr
-
     if candidates:
         print_line(f"Removed {_format_totals(done.removed)}.")
     if skipped := len(candidates) - len(done.removed) - len(done.errors):
@@ -223,8 +223,6 @@ def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
 
 
 def _print_json_result(candidates: Sequence[Removal], done: CleanupResult) -> None:
-    import json
-
     gone = {item.candidate.name for item in done.removed}
     directories = [
         {**_to_json(item.candidate), "reason": item.reason, "removed": item.candidate.name in gone}
@@ -239,8 +237,6 @@ def _to_json(found: CleanupCandidate) -> dict[str, object]:
 
 
 def _format_totals(candidates: Sequence[Removal]) -> str:
-    from warrener.core.sizes import format_size
-
     size = format_size(sum(item.candidate.size_bytes for item in candidates))
     kinds = Counter("file" if item.candidate.kind == "input" else "directory" for item in candidates) or {
         "directory": 0

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import print_error, print_json, print_line, print_result, print_stderr
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import (
     CodeDirOption,
@@ -21,6 +22,7 @@ from warrener_services.cli.options import (
     RunOrTaskArgument,
     RunsArgument,
     TaskArgument,
+    open_client,
     require_run_and_task,
     split_run_and_task,
 )
@@ -111,8 +113,6 @@ def rerun(
 
     The run may still be active. Its workflow stays the same unless you use --with.
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_error, print_json, print_line
     from warrener_services.cli.parsing import read_and_upload
 
     if from_ and only:
@@ -122,7 +122,7 @@ def rerun(
     if rescue_to is not None:
         if any((runs[1:], from_, only, cancel, fresh_items, workflow_file is not None, reason)):
             raise InvalidRequestError("--rescue-to only writes the file of one run, and takes no other options")
-        with Client() as client:
+        with open_client() as client:
             write_rescue_file(client, runs[0], rescue_to)
         return
     workflow = None if workflow_file is None else read_and_upload(workflow_file, code_dir, env).definition
@@ -158,10 +158,8 @@ def _send_concurrently(
     """
     from concurrent.futures import ThreadPoolExecutor
 
-    from warrener.client.sync_client import Client
-
     accepted, problems = [], []
-    with Client() as client:
+    with open_client() as client:
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_COMMANDS)
         try:
             for future in [pool.submit(send, client, run) for run in dict.fromkeys(runs)]:
@@ -185,8 +183,6 @@ def skip(
     as_json: JsonOption = False,
 ) -> None:
     """Skip a waiting or failed task, or mark it as succeeded."""
-    from warrener.core.errors import InvalidRequestError
-
     name, task = require_run_and_task(run, task)
     succeeded = outcome is SkipOutcome.SUCCEEDED
     if output is not None and not succeeded:
@@ -256,32 +252,22 @@ def resume(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: Js
 
 def _pause_or_resume_scope(selector: str, reason: str | None, *, as_json: bool) -> None:
     """Pause the scope that a selector such as `class=batch` names, or resume it if `reason` is `None`."""
-    from warrener.client.sync_client import Client
-    from warrener.core.errors import InvalidRequestError
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
     scope, _, name = selector.partition("=")
     if scope not in _PAUSE_SCOPES:
         raise InvalidRequestError(
             f"{selector[:40]!r} cannot be paused; the scope before = must be one of {', '.join(_PAUSE_SCOPES)}"
         )
-    with Client() as client:
+    with open_client() as client:
         done = client.resume_all(scope, name) if reason is None else client.pause_all(scope, name, reason=reason)
     message = "is resumed" if reason is None else f"is paused until `warrener runs resume {selector}`"
-    print_json(done) if as_json else print_line(f"The {scope} {name} {message}.")
+    print_result(done, f"The {scope} {name} {message}.", as_json=as_json)
 
 
 def send_run_command(send: Callable[[Client], RunCommandResponse], message: str, *, as_json: bool) -> None:
     """Send a run command, and print `message` or, if the command is still pending, the reason for that."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         run = send(client)
-    if as_json:
-        print_json(run)
-    else:
-        print_line(run.pending or message.format(run.id, run.id))
+    print_result(run, run.pending or message.format(run.id, run.id), as_json=as_json)
 
 
 _UPDATE_EPILOG = """
@@ -317,7 +303,6 @@ def update(
     as_json: JsonOption = False,
 ) -> None:
     """Change a run's parameters or priority, or the fields of one task."""
-    from warrener.core.errors import InvalidRequestError
     from warrener_services.cli.parsing import parse_pairs
 
     params, fields = parse_pairs("--param", param or []), parse_pairs("--field", field or [])
@@ -340,8 +325,6 @@ def update(
 
 def write_rescue_file(client: Client, run: str, path: Path) -> None:
     """Write a run's completed tasks to a file, or to stdout for `-`. Raise `InvalidRequestError` on failure."""
-    from warrener_services.cli.formatting.terminal import print_stderr
-
     text = f"{json.dumps(client.get_rescue_file(run), indent=1, ensure_ascii=False)}\n"
     if str(path) == "-":
         sys.stdout.write(text)

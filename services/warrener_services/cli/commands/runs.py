@@ -8,8 +8,27 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import (
+    build_table,
+    format_age,
+    format_elapsed,
+    print_json,
+    print_line,
+    print_rendered_table,
+    print_stderr,
+    render_state,
+)
 from warrener_services.cli.groups import command, create_group
-from warrener_services.cli.options import JsonOption, RunOrTaskArgument, RunsArgument, TaskArgument, split_run_and_task
+from warrener_services.cli.options import (
+    JsonOption,
+    RunOrTaskArgument,
+    RunsArgument,
+    TaskArgument,
+    WatchOption,
+    open_client,
+    split_run_and_task,
+)
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunPage, RunView
@@ -79,11 +98,9 @@ def list_runs(
     as_json: JsonOption = False,
 ) -> None:
     """List runs, newest first."""
-    from warrener.client.sync_client import Client
     from warrener.core.ids import is_run_id
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
-    with Client() as client:
+    with open_client() as client:
         if before is not None and not is_run_id(before):
             before = client.get_run(before).id  # Like every other command, this one accepts a prefix of an id.
         page = _fetch_runs(
@@ -108,13 +125,6 @@ def list_runs(
 def _print_runs(runs: Sequence[RunView]) -> None:
     """Print one row per run. The logical time column appears only if a run has one."""
     from warrener.core.timezones import format_timestamp
-    from warrener_services.cli.formatting.terminal import (
-        build_table,
-        format_age,
-        format_elapsed,
-        print_rendered_table,
-        render_state,
-    )
 
     headings = "RUN", "WORKFLOW", "STATE", "TASKS", "OWNER", "ACCEPTED", "TOOK", "LOGICAL TIME"
     rows = [
@@ -142,8 +152,6 @@ def _fetch_runs(fetch_page: Callable[..., RunPage], before: str | None, limit: i
 
 
 def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:
-    from warrener.core.errors import InvalidRequestError
-
     found: dict[str, str] = {}
     for pair in pairs or []:
         name, equals, value = pair.partition("=")
@@ -154,7 +162,6 @@ def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:
 
 
 def _validate_states(states: list[str]) -> list[str]:
-    from warrener.core.errors import InvalidRequestError
     from warrener.core.run_states import RunState
     from warrener.core.validation import suggest_name
 
@@ -171,19 +178,17 @@ def status(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
     *,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
+    watch: WatchOption = False,
     graph: Annotated[bool, typer.Option("--graph", help="Draw the run's dependency graph.")] = False,
     attempt: Annotated[int | None, typer.Option(min=1, help="Show the task's specification for this attempt.")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Show a run and its tasks, or the details of one task."""
-    from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.live_view import watch_run
     from warrener_services.cli.formatting.runs import MAX_LISTED_TASKS, print_graph, print_run, print_task
-    from warrener_services.cli.formatting.terminal import print_json
 
     name, task = split_run_and_task(run, task)
-    with Client() as client:
+    with open_client() as client:
         if task is not None:
             detail = client.get_task(name, task, attempt=attempt)
             if as_json:
@@ -216,10 +221,7 @@ def cancel(
 
     Cleanup and `finally` tasks still run. Cancel a second time to stop them too.
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
-
-    with Client() as client:
+    with open_client() as client:
         run_ids, exit_code = _cancel_runs(client, runs, reason)
         try:
             ended = [client.get_run(run).wait() for run in run_ids] if wait else []
@@ -239,9 +241,7 @@ def cancel(
 def _cancel_runs(client: Client, runs: Sequence[str], reason: str) -> tuple[list[str], int]:
     """Cancel runs and print the rejections. Return the IDs of the runs that will be cancelled, and the exit code."""
     from warrener.api.runs import MAX_BULK_RUNS
-    from warrener.core.errors import InvalidRequestError
     from warrener.core.ids import is_run_id
-    from warrener_services.cli.formatting.terminal import print_stderr
 
     ids: dict[str, None] = {}
     problems: list[str] = []
@@ -271,11 +271,9 @@ def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:
 def why(run: RunOrTaskArgument, task: TaskArgument = None, *, as_json: JsonOption = False) -> None:
     """Explain why a run or task is waiting."""
     from warrener.api.tasks import TaskExplanationView
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
     name, task = split_run_and_task(run, task)
-    with Client() as client:
+    with open_client() as client:
         found = client.explain_run(name) if task is None else client.explain_task(name, task)
     if as_json:
         print_json(found)
