@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from warrener.client.builder import dump_yaml
 from warrener.core.errors import InvalidRequestError
-from warrener.workflow.builder import dump_yaml
 from warrener.workflow.loader import load_workflow
 from warrener_plugins.importers.base import IMPORTERS, Importer, ImportRequest, ImportStatus
 

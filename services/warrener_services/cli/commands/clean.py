@@ -22,10 +22,7 @@ from warrener_services.cli.formatting.terminal import (
     print_table,
 )
 from warrener_services.cli.groups import command
-from warrener_services.cli.options import (
-    JsonOption,
-    open_client,
-)
+from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
