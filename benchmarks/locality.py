@@ -20,8 +20,9 @@ from typing import NamedTuple
 from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks
 from warrener.scheduling.placement.capacity import FreeCapacity, PlacementCostTable, get_locality_wait_s
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode
-from warrener.scheduling.placement.min_cost_flow import TaskGroup, improve_placement, place_greedily
 from warrener.scheduling.placement.resources import ResourceVector
+from warrener.scheduling.placement.strategies import TaskGroup, place_greedily
+from warrener_plugins.mincost.strategy import improve_placement
 
 SITES, SLOTS, BYTES_PER_S = 4, 8, 12.5e6
 _WAIT_S = 3.0

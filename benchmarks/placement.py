@@ -12,9 +12,10 @@ from typing import Any
 from warrener.runtime.gc_tuning import set_gc_thresholds
 from warrener.scheduling.placement.capacity import PlacementCostTable
 from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, get_host_cost_ms
-from warrener.scheduling.placement.min_cost_flow import TaskGroup, improve_placement, place_greedily
 from warrener.scheduling.placement.resources import ResourceVector
+from warrener.scheduling.placement.strategies import TaskGroup, place_greedily
 from warrener.workflow.templates.requirements import parse_requirement
+from warrener_plugins.mincost.strategy import improve_placement
 
 _WORKERS, _ATTRIBUTE_SETS, _CACHED_SETS, _CLASSES, _KEYS = 10_000, 200, 1_000, 500, 2_000
 _REQUIREMENTS = (

@@ -11,13 +11,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.support.servers.sshd import SshServer
+from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from warrener.core.ids import RunId
 from warrener.fs.site import SiteLayout
-from warrener.ssh.connections import SshConnectionPool
-from warrener.transfers.base import DirectoryStore, pass_through
-from warrener.transfers.directories import transfer_directory
-from warrener.transfers.local import RunFileStore
-from warrener_services.data_staging.transfers.registry import open_transfers
+from warrener.transfers.base import DirectoryTransfer
+from warrener_services.data_staging.directory_copy import transfer_directory
+from warrener_services.data_staging.transfers.file import RunDirectory
 
 _LARGE_BYTES: Final = 256 * 1024 * 1024
 _PIECE_BYTES: Final = 1024 * 1024
@@ -46,14 +45,15 @@ async def _measure(directory: Path, server: SshServer, files: int) -> dict[str, 
             large.write(piece)
     for number in range(files):
         (remote_dir / "small" / f"{number:06}").write_bytes(piece[:_SMALL_BYTES])
-    url, ours = f"sftp://{host}{remote_dir}", RunFileStore(site.runs_dir, run)
-    async with open_transfers(site, sftp=[f"{host}{remote_dir}"], ssh=SshConnectionPool(server.client))["sftp"] as sftp:
-        assert isinstance(sftp, DirectoryStore)
-        get = await _time(lambda: sftp.fetch(f"{url}/large", run / "large", sha256=None))
-        put = await _time(lambda: sftp.deliver(run / "large", f"{url}/back"))
+    url, ours = f"sftp://{host}{remote_dir}", RunDirectory(site, run)
+    async with open_transfers(site, stage_sftp=[f"{host}{remote_dir}"], ssh=server.client) as transfers:
+        sftp = transfers.load("sftp")
+        assert isinstance(sftp, DirectoryTransfer)
+        get = await _time(lambda: fetch_file(sftp, f"{url}/large", run / "large"))
+        put = await _time(lambda: deliver_file(sftp, run / "large", f"{url}/back"))
         own_get = await _time(lambda: _run_openssh(server, f"get {remote_dir}/large {run}/own"))
         own_put = await _time(lambda: _run_openssh(server, f"put {run}/own {remote_dir}/own"))
-        options: dict[str, Any] = {"owner": "bench", "expect": lambda _: None, "observer": pass_through}
+        options: dict[str, Any] = {"owner": "bench", "expect": lambda _: None, "observer": lambda source: source}
         small_in = await _time(lambda: transfer_directory(sftp, f"{url}/small/", ours, "small/", **options))
         small_out = await _time(lambda: transfer_directory(ours, "small/", sftp, f"{url}/new/", **options))
     mb = _LARGE_BYTES / 1e6

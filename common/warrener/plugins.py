@@ -7,6 +7,7 @@ used, so a broken plug-in does not affect anything else. See docs/plugins.md.
 
 from __future__ import annotations
 
+import gc
 from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
@@ -79,6 +80,7 @@ class PluginGroup(Generic[T]):
                 "Uninstall all but one of them."
             )
         (entry_point,) = matches
+        gc_thresholds = gc.get_threshold()
         try:
             loaded = entry_point.load()
         except (Exception, SystemExit) as error:
@@ -86,6 +88,9 @@ class PluginGroup(Generic[T]):
                 f"The {self.noun} {name!r} cannot be imported from {entry_point.value} "
                 f"({type(error).__name__}: {error}). Repair or uninstall its package."
             ) from error
+        finally:
+            # Importing `warrener_services` tunes the garbage collector, which must not affect a user's own program.
+            gc.set_threshold(*gc_thresholds)
         assert isinstance(self.base, type)
         if not is_valid(loaded, self.base):
             raise PluginError(

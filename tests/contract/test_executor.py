@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
@@ -16,10 +15,12 @@ import pytest
 from tests.simulation import executors
 from tests.simulation.loop import SimLoop
 from tests.simulation.trace import Trace
+from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
 from tests.support.worker_harness import FakeScheduler
 from warrener import Worker
+from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.json_utils import Json
@@ -36,8 +37,6 @@ from warrener.worker.executor import (
 from warrener.worker.functions.thread_pool import CallThreadPool
 from warrener.worker.functions.worker import CallExecutor
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.registry import open_transfers
-from warrener_services.env_setup.builders.venv import VenvBuilder
 from warrener_services.env_setup.executor import EnvExecutor
 from warrener_services.job_submission.executor import JobExecutor
 
@@ -154,7 +153,7 @@ def staging(directory: Path) -> Iterator[ExecutorTestbed]:
         items: list[Section] = [{"items": [{"from": web.url(path), "to": "x"}]} for path in ("/a", "/none", "/slow")]
         arriving = site.root / "runs"
         yield ExecutorTestbed(
-            site, lambda: StageExecutor(open_transfers(site, hosts=("127.0.0.1",))), *items,
+            site, lambda: StageExecutor(open_transfers(site, stage_hosts=("127.0.0.1",))), *items,
             busy=lambda: any(one.is_file() for one in arriving.rglob("*")),
         )  # fmt: skip
 
@@ -167,13 +166,12 @@ def environments(directory: Path) -> Iterator[ExecutorTestbed]:
     }.items():
         (directory / name).mkdir()
         (directory / name / "setup.py").write_text(build)
-    environment = VenvBuilder(directory / "envs", environ=dict(os.environ))
     wanted: list[Section] = [
         {"requirements": some}
         for some in ([], [f"broken @ file://{directory}/broken"], [f"slow @ file://{directory}/slow"])
     ]
     yield ExecutorTestbed(
-        site, lambda: EnvExecutor({"venv": environment}), *wanted,
+        site, lambda: EnvExecutor(SiteSettings(site_root=site.root)), *wanted,
         busy=lambda: pid.exists() and pid.read_text() != "" and _is_alive(int(pid.read_text())),
     )  # fmt: skip
 

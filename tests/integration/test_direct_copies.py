@@ -22,11 +22,10 @@ from structlog.testing import capture_logs
 from tests.support.servers.sshd import SshServer
 from tests.support.ssh import get_noisy_sshd, replace_program
 from tests.support.waiting import wait_until
-from warrener.fs.site import SiteLayout
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import SourceFile
-from warrener.transfers.directories import transfer_directory
-from warrener_services.data_staging.transfers.sftp.direct_copy import _build_from_option
+from warrener_plugins.scp.direct_copy import _build_from_option
+from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 
 DATA = os.urandom(200_000)
@@ -56,7 +55,7 @@ class HostPair:
         self.relayed = 0
 
     def worker(self, allowed: Sequence[str] | None = None) -> SftpTransfer:
-        return SftpTransfer(SiteLayout("here", self.directory), self.roots, self.hosts, allowed or self.allowed)
+        return SftpTransfer(self.roots, self.hosts, allowed or self.allowed)
 
     def counted(self, source: SourceFile) -> SourceFile:
         def read(start: int) -> AsyncIterator[bytes]:
@@ -77,7 +76,7 @@ class HostPair:
 @pytest.fixture
 async def pair(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[HostPair]:
     monkeypatch.setattr("warrener_services.data_staging.transfers.sftp.files.MIN_RESUMABLE_BYTES", len(DATA))
-    monkeypatch.setattr("warrener_services.data_staging.transfers.sftp.direct_copy._CHUNK_BYTES", 70_000)
+    monkeypatch.setattr("warrener_plugins.scp.direct_copy._CHUNK_BYTES", 70_000)
     # A logger that was already used may be cached.
     monkeypatch.setattr("warrener_services.data_staging.transfers.sftp.files.log", structlog.get_logger())
     pair = HostPair(tmp_path)

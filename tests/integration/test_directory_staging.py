@@ -17,6 +17,7 @@ import pytest
 
 from tests.support.servers.process import list_descendants
 from tests.support.servers.sshd import SshServer
+from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
@@ -24,13 +25,11 @@ from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.ssh.connections import SshConnectionPool
-from warrener.transfers.base import SourceFile, Transfer
+from warrener.transfers.base import SourceFile
 from warrener.transfers.paths import confine_path
 from warrener.transfers.receiver import IncomingFile
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.registry import open_transfers
 from warrener_services.data_staging.transfers.sftp.files import ResumableSftpFile
 
 RUN = RunId("0123456789abcdef")
@@ -69,16 +68,14 @@ class StagingTestbed:
         self.urls = {"file": f"file:{directory}/file"} | {
             name: f"sftp://{host}{directory}/{name}" for name, host in hosts.items()
         }
-        self.transfers: dict[str, Transfer] = dict(
-            open_transfers(
-                self.site,
-                roots=[directory / "file", *([small] if small else [])],
-                sftp=[
-                    *(f"{host}{directory}/{name}" for name, host in hosts.items()),
-                    *(f"{host}{small}" for host in hosts.values() if small),
-                ],
-                ssh=SshConnectionPool(client),
-            )
+        self.transfers = open_transfers(
+            self.site,
+            stage_roots=[directory / "file", *([small] if small else [])],
+            stage_sftp=[
+                *(f"{host}{directory}/{name}" for name, host in hosts.items()),
+                *(f"{host}{small}" for host in hosts.values() if small),
+            ],
+            ssh=client,
         )
         self.printed: list[str] = []
 
@@ -105,8 +102,7 @@ async def world(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> Async
     hosts = {"one": f"127.0.0.1:{sshd.port}", "two": f"127.0.0.1:{other_sshd.port}"}
     world = StagingTestbed(tmp_path, client, hosts)
     yield world
-    for transfer in set(world.transfers.values()):
-        await transfer.close()
+    await world.transfers.close()
 
 
 WAYS = ["file", "one", "two"]
@@ -204,7 +200,7 @@ async def test_retry_transfers_only_missing_files(
     world: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(world.places[way] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
-    transfer = world.transfers["file" if way == "file" else "sftp"]
+    transfer = world.transfers.load("file" if way == "file" else "sftp")
     opened, real = [], transfer.open
 
     def cut(location: str):
@@ -271,7 +267,7 @@ async def test_partial_file_with_wrong_content_does_not_corrupt_large_file(
     (world.places["one"] / "large").write_bytes(data)
     sha256 = hashlib.sha256(data).hexdigest()
     source = SourceFile("large", unread, len(data), sha256=sha256)
-    arrival = IncomingFile(source, confine_path(world.run, "arrived"), hidden=False)
+    arrival = IncomingFile(source, confine_path(world.run, "arrived"), staged=False)
     arrival.write(os.urandom(5_000_000))
     arrival.close()
     assert len(read(world.run)) == 1
@@ -295,7 +291,7 @@ async def test_free_space_is_checked_before_transfer(
         await world.stage("out/", to)
     assert failed.value.cause is FailureCause.STAGE
     assert not read(small_disk)
-    await world.transfers["sftp"].close()
+    await world.transfers.close()
 
 
 async def test_copy_within_one_host_is_done_on_that_host(

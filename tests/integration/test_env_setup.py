@@ -9,17 +9,18 @@ from pathlib import Path
 
 import pytest
 
+from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
-from warrener.environments.base import BuiltEnvironment
+from warrener.environments.base import EnvironmentRequest
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import Assignment
-from warrener.workflow.spec.kinds import EnvSpec
-from warrener_services.env_setup.builders.factory import open_environments
+from warrener_services.env_setup.builders.venv import VenvBuilder
 from warrener_services.env_setup.executor import EnvExecutor
+from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
 
 
 def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> Assignment:
@@ -32,7 +33,7 @@ def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> A
 
 async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    executor = EnvExecutor(open_environments(site, environ=os.environ))
+    executor = EnvExecutor(SiteSettings(site_root=site.root))
     printed: list[str] = []
     outputs = [await executor.execute(assignment(site, {"requirements": ["six==1.16.0"]}, printed)) for _ in range(2)]
     assert [output.pop("reused") for output in outputs] == [False, True]
@@ -46,10 +47,10 @@ async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
 
 
 async def test_damaged_environment_is_kept_for_its_runs_and_new_one_is_built(tmp_path: Path) -> None:
-    envs = open_environments(SiteLayout("here", tmp_path), environ=os.environ)["venv"]
+    store, builder = EnvironmentStore(tmp_path / "envs"), VenvBuilder(os.environ)
 
     async def built(run: str) -> BuiltEnvironment:
-        return await envs.build(EnvSpec.model_validate({"requirements": []}), log=lambda *_: None, run=RunId(run * 16))
+        return await store.get_or_build(builder, EnvironmentRequest("venv"), log=lambda *_: None, run=RunId(run * 16))
 
     first = await built("a")
     (first.path / "pyvenv.cfg").unlink()
@@ -63,19 +64,22 @@ async def test_damaged_environment_is_kept_for_its_runs_and_new_one_is_built(tmp
 
 async def test_unknown_manager_is_rejected_and_error_lists_known_ones(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    with pytest.raises(TaskFailedError, match="expected 'venv'") as failed:
-        await EnvExecutor(open_environments(site, environ={})).execute(assignment(site, {"manager": "conda"}, []))
+    with pytest.raises(
+        TaskFailedError, match=r"No environment builder named 'conda' is installed \(installed: venv\)"
+    ) as failed:
+        await EnvExecutor(SiteSettings(site_root=site.root)).execute(assignment(site, {"manager": "conda"}, []))
     assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_cancelled_task_leaves_no_partial_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    executor = EnvExecutor(open_environments(site, environ=os.environ, builder="pip"))
-    begun = asyncio.Event()
+    executor = EnvExecutor(SiteSettings(site_root=site.root, venv_installer="pip"))
+    begun, printed = asyncio.Event(), []
     request = assignment(site, {"requirements": ["six==1.16.0"]}, [])
-    request.log = lambda _stream, _text: begun.set()
+    request.log = lambda _stream, text: (printed.append(text), begun.set())
     performing = asyncio.create_task(executor.execute(request))
     await begun.wait()
+    assert printed[0].endswith("with pip\n")
     performing.cancel()
     with pytest.raises(asyncio.CancelledError):
         await performing

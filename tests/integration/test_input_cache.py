@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.transfers import open_transfers
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.site import SiteLayout
 from warrener.transfers.base import SourceFile, Transfer
+from warrener.transfers.paths import confine_to_run_dir
 from warrener_services.data_staging.input_cache import InputCache
-from warrener_services.data_staging.transfers.registry import open_transfers
 
 DATA = os.urandom(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
@@ -27,14 +28,18 @@ class InputCacheTestbed:
 
     def __init__(self, site: SiteLayout, web: WebServer) -> None:
         self.site, self.web = site, web
-        self.transfer: Transfer = open_transfers(site, hosts=[f"127.0.0.1:{web.port}"])["http"]
+        self.transfer: Transfer = open_transfers(site, stage_hosts=[f"127.0.0.1:{web.port}"]).load("http")
         self.came_bytes = 0
 
     async def fetch(self, run: int, name: str = "data", sha256: str = DIGEST) -> bytes:
         """Fetch a file for a run through a new `InputCache`, as a separate worker would."""
         to = self.site.get_run_dir(RunId(f"{run:016}")) / "in" / name
         there = await InputCache(self.site, 1_000_000).fetch(
-            self.transfer, self.web.url(f"/{name}"), to, sha256=sha256, observer=self.count
+            self.transfer,
+            self.web.url(f"/{name}"),
+            confine_to_run_dir(self.site.runs_dir, to),
+            sha256=sha256,
+            observer=self.count,
         )
         assert (there.path, there.sha256) == (str(to), sha256)
         return to.read_bytes()

@@ -12,17 +12,16 @@ import pytest
 
 from tests.support.servers.sshd import SshServer
 from tests.support.ssh import get_noisy_sshd, replace_program
+from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import SourceFile
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.scp import ScpTransfer
 
 RUN = RunId("0123456789abcdef")
 
@@ -37,14 +36,14 @@ class ScpTestbed:
             file.parent.mkdir(parents=True)
             file.write_text(text)
         root = f"127.0.0.1:{self.server.port}{self.archive}"
-        self.url, self.hosts = f"scp://{root}", SshConnectionPool(self.server.client)
-        self.transfer = ScpTransfer(self.site, [root], self.hosts)
+        self.transfers = open_transfers(self.site, stage_sftp=[root], ssh=self.server.client)
+        self.url, self.hosts, self.transfer = f"scp://{root}", self.transfers.context.ssh, self.transfers.load("scp")
 
     async def fetch(self, name: str) -> None:
-        await self.transfer.fetch(f"{self.url}/{quote(name)}", self.run / "a", sha256=None)
+        await fetch_file(self.transfer, f"{self.url}/{quote(name)}", self.run / "a")
 
     async def deliver(self, name: str) -> None:
-        await self.transfer.deliver(self.run / "b", f"{self.url}/{quote(name)}")
+        await deliver_file(self.transfer, self.run / "b", f"{self.url}/{quote(name)}")
 
     def is_untouched(self) -> bool:
         files = [*self.archive.iterdir(), *self.run.iterdir()]
@@ -54,7 +53,7 @@ class ScpTestbed:
 @pytest.fixture
 async def testbed(sshd: SshServer, tmp_path: Path) -> AsyncIterator[ScpTestbed]:
     place = ScpTestbed(tmp_path)
-    async with place.transfer:
+    async with place.transfers:
         yield place
 
 
@@ -101,7 +100,7 @@ async def test_more_concurrent_copies_than_ssh_sessions_all_succeed(testbed: Scp
             body={"items": [{"from": f"{testbed.url}/a", "to": f"{testbed.url}/{number}"}]},
         )  # fmt: skip
         assignment = Assignment(dispatch, testbed.site, "", InstanceId("b"), None, lambda *_: None)
-        await StageExecutor({"scp": testbed.transfer}).execute(assignment)
+        await StageExecutor(testbed.transfers).execute(assignment)
 
     await asyncio.gather(*map(copy, range(11)))
     assert [file.read_text() for file in testbed.archive.iterdir()] == ["there"] * 12
@@ -143,7 +142,7 @@ async def test_hostile_host_causes_clear_error_and_changes_no_files(
     testbed: ScpTestbed, monkeypatch: pytest.MonkeyPatch, program: str, script: str, text: str
 ) -> None:
     if text == "too slow":
-        monkeypatch.setattr("warrener.ssh.script_session._STEP_TIMEOUT_S", 0.1)
+        monkeypatch.setattr("warrener_plugins.scp.script_session._STEP_TIMEOUT_S", 0.1)
     for act in (testbed.fetch, testbed.deliver):
         with replace_program(testbed.server, program, script), pytest.raises(TaskFailedError, match=text):
             await act("a")

@@ -16,12 +16,12 @@ import pytest
 
 from tests.support.servers.process import list_descendants
 from tests.support.servers.sshd import SshServer
+from tests.support.transfers import deliver_file, fetch_file
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.site import SiteLayout
 from warrener.ssh.connections import SshConnectionPool
-from warrener_services.data_staging.transfers.registry import open_transfers
 from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 
 RUN = RunId("0123456789abcdef")
@@ -41,12 +41,11 @@ class SftpTestbed:
         self.run.mkdir(parents=True, exist_ok=True)
         (self.run / "b").write_text("here")
         roots = [f"{self.host}{self.archive}", f"ro:{self.host}{directory}/old"]
-        transfer = open_transfers(site, sftp=roots, ssh=SshConnectionPool(client or server.client))["sftp"]
-        assert isinstance(transfer, SftpTransfer)
-        self.transfer = transfer
+        self.hosts = SshConnectionPool(client or server.client)
+        self.transfer = SftpTransfer(roots, self.hosts)
 
     async def fetched(self, name: str = "a") -> str:
-        await self.transfer.fetch(f"{self.url}/{name}", self.run / "a", sha256=None)
+        await fetch_file(self.transfer, f"{self.url}/{name}", self.run / "a")
         return (self.run / "a").read_text()
 
 
@@ -54,13 +53,13 @@ class SftpTestbed:
 async def testbed(sshd: SshServer, tmp_path: Path) -> AsyncIterator[SftpTestbed]:
     place = SftpTestbed(tmp_path, sshd)
     yield place
-    await place.transfer.close()
+    await place.hosts.close()
 
 
 async def test_transfers_to_one_host_share_one_connection(testbed: SftpTestbed) -> None:
     for number in range(30):
         (testbed.archive / f"f{number}").write_text(str(number))
-    jobs = (testbed.transfer.fetch(f"{testbed.url}/f{n}", testbed.run / f"f{n}", sha256=None) for n in range(30))
+    jobs = (fetch_file(testbed.transfer, f"{testbed.url}/f{n}", testbed.run / f"f{n}") for n in range(30))
     await asyncio.gather(*jobs)
     assert [(testbed.run / f"f{number}").read_text() for number in range(30)] == [str(number) for number in range(30)]
     assert len(testbed.transfer._hosts._sessions) == 1
@@ -85,7 +84,7 @@ async def test_symlink_out_of_root_is_rejected(testbed: SftpTestbed, tmp_path: P
             await testbed.fetched(name)
         assert failed.value.cause is FailureCause.REJECTED
     with pytest.raises(TaskFailedError, match="is outside"):
-        await testbed.transfer.deliver(testbed.run / "b", f"{testbed.url}/out/new/b")
+        await deliver_file(testbed.transfer, testbed.run / "b", f"{testbed.url}/out/new/b")
     assert not (tmp_path / "new").exists()
 
 
@@ -93,19 +92,19 @@ async def test_symlink_out_of_root_is_rejected(testbed: SftpTestbed, tmp_path: P
 async def test_paths_outside_configured_roots_are_rejected(testbed: SftpTestbed, path: str) -> None:
     url = f"sftp://{testbed.host}{path.format(archive=testbed.archive)}"
     with pytest.raises(TaskFailedError) as failed:
-        await testbed.transfer.fetch(url, testbed.run / "a", sha256=None)
+        await fetch_file(testbed.transfer, url, testbed.run / "a")
     assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_read_only_root_rejects_uploads(testbed: SftpTestbed, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_SFTP") as failed:
-        await testbed.transfer.deliver(testbed.run / "b", f"sftp://{testbed.host}{tmp_path}/old/b")
+        await deliver_file(testbed.transfer, testbed.run / "b", f"sftp://{testbed.host}{tmp_path}/old/b")
     assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_upload_keeps_executable_bit_and_creates_directories(testbed: SftpTestbed) -> None:
     (testbed.run / "b").chmod(0o755)
-    await testbed.transfer.deliver(testbed.run / "b", f"{testbed.url}/deep/er/b")
+    await deliver_file(testbed.transfer, testbed.run / "b", f"{testbed.url}/deep/er/b")
     there = testbed.archive / "deep/er/b"
     assert (there.read_text(), there.stat().st_mode & 0o777) == ("here", 0o755)
     assert [path.name for path in there.parent.iterdir()] == ["b"]
@@ -141,7 +140,7 @@ async def test_key_with_passphrase_is_skipped(sshd: SshServer, tmp_path: Path) -
     asyncssh.generate_private_key("ssh-ed25519").write_private_key(client / "id_a", "pkcs8-pem", passphrase="burrow")
     place = SftpTestbed(tmp_path, sshd, client)
     assert await place.fetched() == "there"
-    await place.transfer.close()
+    await place.hosts.close()
     (client / "id_ed25519").unlink()
     with pytest.raises(TaskFailedError, match="has a passphrase"):
         await SftpTestbed(tmp_path, sshd, client).fetched()
@@ -161,9 +160,9 @@ async def test_transfer_resumes_after_disconnect(sshd: SshServer, testbed: SftpT
     source.write_bytes(data)
     target = testbed.run / "arrived" if way == "fetch" else testbed.archive / "arrived"
     if way == "fetch":
-        moving = asyncio.create_task(testbed.transfer.fetch(f"{testbed.url}/large", target, sha256=None))
+        moving = asyncio.create_task(fetch_file(testbed.transfer, f"{testbed.url}/large", target))
     else:
-        moving = asyncio.create_task(testbed.transfer.deliver(source, f"{testbed.url}/arrived"))
+        moving = asyncio.create_task(deliver_file(testbed.transfer, source, f"{testbed.url}/arrived"))
     await wait_until(lambda: any(part.stat().st_size > 8_000_000 for part in target.parent.glob(".*.part")))
     for pid in list_descendants(sshd.process.pid):
         with suppress(OSError):
@@ -200,5 +199,5 @@ async def test_sftp_session_is_reopened_after_other_caller_reconnects(sshd: SshS
 
 async def test_delivered_file_is_not_writable_by_other_users(testbed: SftpTestbed) -> None:
     (testbed.run / "b").chmod(0o666)  # Files downloaded over HTTP have this mode.
-    await testbed.transfer.deliver(testbed.run / "b", f"{testbed.url}/b")
+    await deliver_file(testbed.transfer, testbed.run / "b", f"{testbed.url}/b")
     assert (testbed.archive / "b").stat().st_mode & 0o777 == 0o644

@@ -14,6 +14,8 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.mail_server import CertificateAuthority
+from tests.support.plugins import register_plugin
+from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
@@ -23,10 +25,9 @@ from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_size
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.transfers.http import HttpTransfer
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.registry import open_transfers
+from warrener_services.data_staging.transfers.http import HttpTransfer
 
 RUN = RunId("0123456789abcdef")
 OTHER_RUN = RunId("0123456789abcdeg")
@@ -62,7 +63,7 @@ def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str
 
 async def test_equivalent_file_urls_resolve_to_same_file(site: SiteLayout, directory: Path) -> None:
     (directory / "a b#1").write_bytes(b"a")
-    transfer = open_transfers(site, roots=(directory,))["file"]
+    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
     for number, url in enumerate(
         (
             f"file:{directory}/a%20b#1",
@@ -72,14 +73,14 @@ async def test_equivalent_file_urls_resolve_to_same_file(site: SiteLayout, direc
         )
     ):
         to = site.get_run_dir(RUN) / str(number)
-        assert (await transfer.fetch(url, to, sha256=None)).size_bytes == 1
+        assert (await fetch_file(transfer, url, to)).size_bytes == 1
 
 
 async def test_executable_bit_is_kept_and_setuid_is_dropped(site: SiteLayout, directory: Path) -> None:
     (directory / "run.sh").write_text("#!/bin/sh\n")
     (directory / "run.sh").chmod(0o4755)
     to = site.get_run_dir(RUN) / "run.sh"
-    await open_transfers(site, roots=(directory,))["file"].fetch("file:run.sh", to, sha256=None)
+    await fetch_file(open_transfers(site, stage_roots=(directory,)).load("file"), "file:run.sh", to)
     assert to.stat().st_mode & 0o7777 == 0o755 & ~_umask()
 
 
@@ -95,23 +96,23 @@ def _umask() -> int:
         "file:/etc/passwd",
         "file:///etc/passwd",
         "file:../secret",
-        "file:{folder}/../secret",
-        "file:{folder}/%2e%2e/secret",
-        "file:{folder}x/y",
+        "file:{directory}/../secret",
+        "file:{directory}/%2e%2e/secret",
+        "file:{directory}x/y",
     ],
 )
 async def test_paths_outside_roots_are_rejected(site: SiteLayout, directory: Path, url: str) -> None:
     (directory.parent / "secret").write_bytes(b"secret")
-    transfer = open_transfers(site, roots=(directory,))["file"]
+    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
     local = site.get_run_dir(RUN) / "x"
     with pytest.raises(TaskFailedError) as failed:
-        await transfer.fetch(url.format(folder=directory), local, sha256=None)
+        await fetch_file(transfer, url.format(directory=directory), local)
     assert failed.value.cause is FailureCause.REJECTED
     assert "WARRENER_STAGE_ROOTS" in str(failed.value) or "'..'" in str(failed.value)
     local.parent.mkdir(parents=True, exist_ok=True)
     local.write_bytes(b"x")
     with pytest.raises(TaskFailedError) as failed:
-        await transfer.deliver(local, url.format(folder=directory))
+        await deliver_file(transfer, local, url.format(directory=directory))
     assert failed.value.cause is FailureCause.REJECTED
 
 
@@ -121,8 +122,8 @@ async def test_symlink_out_of_root_is_rejected(site: SiteLayout, directory: Path
     (directory / "up").symlink_to(directory.parent)
     for path in ("file", "up/secret"):
         with pytest.raises(TaskFailedError, match="symbolic link") as failed:
-            await open_transfers(site, roots=(directory,))["file"].fetch(
-                f"file:{path}", site.get_run_dir(RUN) / "x", sha256=None
+            await fetch_file(
+                open_transfers(site, stage_roots=(directory,)).load("file"), f"file:{path}", site.get_run_dir(RUN) / "x"
             )
         assert failed.value.cause is FailureCause.REJECTED
 
@@ -131,38 +132,53 @@ async def test_root_may_be_symlink(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
     root = directory.parent / "root"
     root.symlink_to(directory)
-    transfer = open_transfers(site, roots=(root,))["file"]
+    transfer = open_transfers(site, stage_roots=(root,)).load("file")
     for url in (f"file:{root}/a", f"file:{directory}/a"):
-        await transfer.fetch(url, site.get_run_dir(RUN) / "a", sha256=None)
+        await fetch_file(transfer, url, site.get_run_dir(RUN) / "a")
 
 
 async def test_run_can_read_only_its_own_run_directory(site: SiteLayout, directory: Path) -> None:
     for run in (RUN, OTHER_RUN):
         site.get_run_dir(run).mkdir(parents=True)
         (site.get_run_dir(run) / "a").write_bytes(b"a")
-    transfer = open_transfers(site, roots=(directory,))["file"]
+    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
     to = site.get_run_dir(RUN) / "b"
-    await transfer.fetch(f"file:{site.get_run_dir(RUN)}/a", to, sha256=None)
+    await fetch_file(transfer, f"file:{site.get_run_dir(RUN)}/a", to)
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
-        await transfer.fetch(f"file:{site.get_run_dir(OTHER_RUN)}/a", to, sha256=None)
+        await fetch_file(transfer, f"file:{site.get_run_dir(OTHER_RUN)}/a", to)
+
+
+async def test_run_cannot_read_other_runs_of_its_project(site: SiteLayout) -> None:
+    for run in (RUN, OTHER_RUN):
+        site.get_run_dir(run, "lab").mkdir(parents=True)
+        (site.get_run_dir(run, "lab") / "a").write_bytes(b"a")
+
+    async def stage_from(run: RunId) -> None:
+        task = assignment(site, [{"from": f"file:{site.get_run_dir(run, 'lab')}/a", "to": "b"}], [])
+        task.dispatch = task.dispatch.model_copy(update={"project": "lab"})
+        await StageExecutor(open_transfers(site)).execute(task)
+
+    await stage_from(RUN)
+    with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
+        await stage_from(OTHER_RUN)
 
 
 async def test_directory_and_fifo_sources_are_rejected_with_clear_error(site: SiteLayout, directory: Path) -> None:
     (directory / "d").mkdir()
     os.mkfifo(directory / "p")
-    transfer = open_transfers(site, roots=(directory,))["file"]
+    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
     with pytest.raises(TaskFailedError, match="is a directory"):
-        await transfer.fetch("file:d", site.get_run_dir(RUN) / "x", sha256=None)
+        await fetch_file(transfer, "file:d", site.get_run_dir(RUN) / "x")
     with pytest.raises(TaskFailedError, match="a pipe"):
-        await transfer.fetch("file:p", site.get_run_dir(RUN) / "x", sha256=None)
+        await fetch_file(transfer, "file:p", site.get_run_dir(RUN) / "x")
 
 
 async def test_deliver_creates_parent_directories(site: SiteLayout, directory: Path) -> None:
     local = site.get_run_dir(RUN) / "out.csv"
     local.parent.mkdir(parents=True)
     local.write_bytes(b"1,2\n")
-    there = await open_transfers(site, roots=(directory,))["file"].deliver(
-        local, f"file:{directory}/results/2026/out.csv"
+    there = await deliver_file(
+        open_transfers(site, stage_roots=(directory,)).load("file"), local, f"file:{directory}/results/2026/out.csv"
     )
     assert (directory / "results/2026/out.csv").read_bytes() == b"1,2\n"
     assert there.sha256 == hashlib.sha256(b"1,2\n").hexdigest()
@@ -173,7 +189,7 @@ async def test_deliver_creates_parent_directories(site: SiteLayout, directory: P
 async def test_maximum_length_file_names_can_be_staged(site: SiteLayout, directory: Path, name: str) -> None:
     (directory / name).write_bytes(b"here")
     to = site.get_run_dir(RUN) / name
-    await open_transfers(site, roots=(directory,))["file"].fetch(f"file:{directory}/{quote(name)}", to, sha256=None)
+    await fetch_file(open_transfers(site, stage_roots=(directory,)).load("file"), f"file:{directory}/{quote(name)}", to)
     assert to.read_bytes() == b"here"
 
 
@@ -184,7 +200,7 @@ async def test_sparse_file_stays_sparse(site: SiteLayout, directory: Path) -> No
         image.write(b"end")
         image.truncate(100_000_000)
     to = site.get_run_dir(RUN) / "disk.img"
-    there = await open_transfers(site, roots=(directory,))["file"].fetch("file:disk.img", to, sha256=None)
+    there = await fetch_file(open_transfers(site, stage_roots=(directory,)).load("file"), "file:disk.img", to)
     assert to.stat().st_size == there.size_bytes == 100_000_000
     assert to.stat().st_blocks * 512 < 1_000_000
     assert there.sha256 == hashlib.sha256(to.read_bytes()).hexdigest()
@@ -193,11 +209,11 @@ async def test_sparse_file_stays_sparse(site: SiteLayout, directory: Path) -> No
 
 async def test_read_only_root_rejects_deliveries(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
-    transfer = open_transfers(site, roots=(Path(f"ro:{directory}"),))["file"]
+    transfer = open_transfers(site, stage_roots=(Path(f"ro:{directory}"),)).load("file")
     local = site.get_run_dir(RUN) / "a"
-    await transfer.fetch("file:a", local, sha256=None)
+    await fetch_file(transfer, "file:a", local)
     with pytest.raises(TaskFailedError, match="may write") as failed:
-        await transfer.deliver(local, f"file:{directory}/b")
+        await deliver_file(transfer, local, f"file:{directory}/b")
     assert failed.value.cause is FailureCause.REJECTED
     assert not (directory / "b").exists()
 
@@ -207,38 +223,40 @@ async def test_protected_directories_are_inaccessible_even_inside_root(site: Sit
     keys.mkdir()
     (keys / "dispatch.key").write_bytes(b"secret")
     (directory / "data").write_bytes(b"data")
-    transfer = open_transfers(site, roots=(directory,), closed=(keys,))["file"]
+    transfer = open_transfers(site, stage_roots=(directory,), keys=keys).load("file")
     local = site.get_run_dir(RUN) / "x"
-    await transfer.fetch("file:data", local, sha256=None)
+    await fetch_file(transfer, "file:data", local)
     for url in ("file:keys/dispatch.key", f"file:{keys}/dispatch.key"):
         with pytest.raises(TaskFailedError, match="cannot read or write"):
-            await transfer.fetch(url, local, sha256=None)
+            await fetch_file(transfer, url, local)
         with pytest.raises(TaskFailedError, match="cannot read or write"):
-            await transfer.deliver(local, url)
+            await deliver_file(transfer, local, url)
 
 
-@pytest.mark.parametrize("root", ["/", "{folder}/keys", "{folder}/keys/deeper", "ro:/"])
+@pytest.mark.parametrize("root", ["/", "{directory}/keys", "{directory}/keys/deeper", "ro:/"])
 def test_root_that_exposes_everything_or_keys_is_rejected(site: SiteLayout, directory: Path, root: str) -> None:
-    with pytest.raises(InvalidSettingsError, match="WARRENER_STAGE_ROOTS"):
-        open_transfers(site, roots=(Path(root.format(folder=directory)),), closed=(directory / "keys",))
+    with pytest.raises(InvalidSettingsError, match=r"WARRENER_STAGE_ROOTS .* which (would expose|is inside)"):
+        open_transfers(site, stage_roots=(Path(root.format(directory=directory)),), keys=directory / "keys").load(
+            "file"
+        )
 
 
 async def test_only_site_is_readable_without_roots(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
-        await open_transfers(site)["file"].fetch(f"file:{directory}/a", site.get_run_dir(RUN) / "a", sha256=None)
+        await fetch_file(open_transfers(site).load("file"), f"file:{directory}/a", site.get_run_dir(RUN) / "a")
 
 
 # ── http: ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def http(site: SiteLayout, web: WebServer, **options: object) -> HttpTransfer:
-    return HttpTransfer(site, (f"127.0.0.1:{web.port}", f"data.example:{web.port}"), **options)  # type: ignore[arg-type]
+    return HttpTransfer((f"127.0.0.1:{web.port}", f"data.example:{web.port}"), **options)  # type: ignore[arg-type]
 
 
 async def fetch(transfer: HttpTransfer, site: SiteLayout, url: str) -> bytes:
     to = site.get_run_dir(RUN) / "x"
-    await transfer.fetch(url, to, sha256=None)
+    await fetch_file(transfer, url, to)
     return to.read_bytes()
 
 
@@ -252,7 +270,7 @@ async def refusal(transfer: HttpTransfer, site: SiteLayout, url: str) -> TaskFai
 
 async def test_private_addresses_are_rejected_unless_allowed(site: SiteLayout, web: WebServer) -> None:
     web.pages["/a"] = FakeResponse(b"a")
-    failed = await refusal(HttpTransfer(site), site, web.url("/a"))
+    failed = await refusal(HttpTransfer(), site, web.url("/a"))
     assert failed.cause is FailureCause.REJECTED
     assert "WARRENER_STAGE_HOSTS" in str(failed)
     assert web.hosts == []
@@ -276,7 +294,7 @@ async def test_host_with_any_private_address_is_rejected(site: SiteLayout) -> No
     async def resolve(_host: str, _port: int) -> list[str]:
         return ["93.184.215.14", "169.254.169.254"]
 
-    failed = await refusal(HttpTransfer(site, resolve=resolve), site, "http://rebind.example/latest/meta-data")
+    failed = await refusal(HttpTransfer(resolve=resolve), site, "http://rebind.example/latest/meta-data")
     assert failed.cause is FailureCause.REJECTED
     assert "169.254.169.254" in str(failed)
 
@@ -318,7 +336,7 @@ async def test_status_size_timeout_and_connection_errors_have_clear_messages(sit
         assert "(maximum: 1000)" in str(await refusal(http(site, web, limit_bytes=1000), site, web.url(path)))
     quick = http(site, web, timeout=timedelta(milliseconds=200))
     assert "no data for 0.2 s" in str(await refusal(quick, site, web.url("/slow")))
-    nobody = HttpTransfer(site, ("127.0.0.1",))
+    nobody = HttpTransfer(("127.0.0.1",))
     refused = str(await refusal(nobody, site, "http://127.0.0.1:1/a"))
     assert refused.endswith(
         "cannot connect to 127.0.0.1: nothing is listening at that address, or the host is unreachable"
@@ -350,21 +368,15 @@ async def test_download_of_unknown_size_may_use_half_of_free_space(web: WebServe
 
 
 async def test_url_with_password_is_rejected_without_echoing_it(site: SiteLayout) -> None:
-    failed = await refusal(HttpTransfer(site), site, "https://user:hunter2@data.example/a")
+    failed = await refusal(HttpTransfer(), site, "https://user:hunter2@data.example/a")
     assert failed.cause is FailureCause.REJECTED
     assert "hunter2" not in str(failed)
-
-
-async def test_delivery_over_http_is_rejected(site: SiteLayout, web: WebServer) -> None:
-    with pytest.raises(TaskFailedError) as failed:
-        await http(site, web).deliver(site.get_run_dir(RUN) / "x", web.url("/x"))
-    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_cancelled_fetch_leaves_no_partial_file(site: SiteLayout, web: WebServer) -> None:
     web.pages["/slow"] = FakeResponse(b"x" * 4_000_000, stalls=True)
     directory = site.get_run_dir(RUN)
-    fetching = asyncio.create_task(http(site, web).fetch(web.url("/slow"), directory / "x", sha256=None))
+    fetching = asyncio.create_task(fetch_file(http(site, web), web.url("/slow"), directory / "x"))
     await wait_until(lambda: any(one.stat().st_size for one in site.root.glob(f"runs/{RUN}/*")))
     fetching.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -382,7 +394,7 @@ async def test_certificate_is_checked_against_host_name_not_address(
     with WebServer(authority.make_server_context("data.example")).serve() as web:
         web.pages["/a"] = FakeResponse(b"a")
         allowed = (f"data.example:{web.port}", f"other.example:{web.port}")
-        transfer = HttpTransfer(site, allowed, resolve=resolve)
+        transfer = HttpTransfer(allowed, resolve=resolve)
         url = web.url("/a", "data.example", "https")
         assert "the server's TLS certificate is not trusted" in str(await refusal(transfer, site, url))
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
@@ -402,7 +414,7 @@ async def test_stage_task_transfers_in_and_out_and_reports_files(
     site.get_run_dir(RUN).mkdir(parents=True)
     (site.get_run_dir(RUN) / "result").write_bytes(b"result")
     printed: list[str] = []
-    executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
+    executor = StageExecutor(open_transfers(site, stage_roots=(directory,), stage_hosts=("127.0.0.1",)))
     items: list[dict[str, Json]] = [
         {"from": "file:in.bin", "to": "data/in.bin"},
         {"from": web.url("/page"), "to": "page", "sha256": hashlib.sha256(b"page").hexdigest()},
@@ -428,19 +440,42 @@ async def test_stage_task_transfers_in_and_out_and_reports_files(
         ({"from": "a", "to": "b"}, "must be a URL"),
         ({"from": "file:a", "to": "../b"}, "inside the run directory"),
         ({"from": "ftp://host/a", "to": "b"}, "ftp:"),
+        ({"from": "a", "to": "http://host/a"}, "supports only downloads"),
         ({"form": "file:a", "to": "b"}, "form"),
     ],
 )
 async def test_invalid_items_are_rejected(site: SiteLayout, directory: Path, item: dict[str, Json], text: str) -> None:
-    executor = StageExecutor(open_transfers(site, roots=(directory,)))
+    executor = StageExecutor(open_transfers(site, stage_roots=(directory,)))
     with pytest.raises(TaskFailedError, match=text) as failed:
         await executor.execute(assignment(site, [item], []))
     assert failed.value.cause is FailureCause.REJECTED
 
 
+async def test_broken_plugin_affects_only_its_scheme(
+    site: SiteLayout, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    register_plugin(monkeypatch, "warrener.transfers", "broken", "no_such_module:BrokenTransfer")
+    (directory / "a").write_bytes(b"a")
+    executor = StageExecutor(open_transfers(site, stage_roots=(directory,)))
+    with pytest.raises(TaskFailedError, match="The transfer 'broken' cannot be imported") as failed:
+        await executor.execute(assignment(site, [{"from": "broken:a", "to": "a"}], []))
+    assert failed.value.cause is FailureCause.REJECTED
+    await executor.execute(assignment(site, [{"from": "file:a", "to": "a"}], []))
+
+
+async def test_input_cache_holds_only_remote_files(site: SiteLayout, directory: Path, web: WebServer) -> None:
+    (directory / "a").write_bytes(b"local")
+    web.pages["/b"] = FakeResponse(b"remote")
+    local, remote = (hashlib.sha256(data).hexdigest() for data in (b"local", b"remote"))
+    transfers = open_transfers(site, stage_roots=(directory,), stage_hosts="127.0.0.1", input_cache_size="1MB")
+    items = [{"from": "file:a", "to": "a", "sha256": local}, {"from": web.url("/b"), "to": "b", "sha256": remote}]
+    await StageExecutor(transfers).execute(assignment(site, items, []))
+    assert [file.name for file in site.input_cache_dir.iterdir()] == [remote]
+
+
 async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Path, web: WebServer) -> None:
     web.pages["/slow"] = FakeResponse(b"x" * 100, stalls=True)
-    executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
+    executor = StageExecutor(open_transfers(site, stage_roots=(directory,), stage_hosts=("127.0.0.1",)))
     items: list[dict[str, Json]] = [
         {"from": web.url("/slow"), "to": "slow"},
         {"from": "file:none", "to": "none"},
@@ -452,14 +487,14 @@ async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Pa
 
 @pytest.mark.parametrize(("testbed", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
 async def test_missing_file_error_shows_resolved_path(site: SiteLayout, directory: Path, testbed: str, to: str) -> None:
-    executor = StageExecutor(open_transfers(site, roots=(directory,)))
+    executor = StageExecutor(open_transfers(site, stage_roots=(directory,)))
     with pytest.raises(TaskFailedError, match=re.escape(f"no such file ({directory / testbed})")):
         await executor.execute(assignment(site, [{"from": f"file:{testbed}", "to": to}], []))
 
 
 async def test_cancelled_task_leaves_no_partial_files(site: SiteLayout, directory: Path, web: WebServer) -> None:
     web.pages["/slow"] = FakeResponse(b"x" * 100, stalls=True)
-    executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
+    executor = StageExecutor(open_transfers(site, stage_roots=(directory,), stage_hosts=("127.0.0.1",)))
     performing = asyncio.create_task(executor.execute(assignment(site, [{"from": web.url("/slow"), "to": "slow"}], [])))
     await asyncio.to_thread(web.request_received.wait, 10)
     performing.cancel()
@@ -470,7 +505,7 @@ async def test_cancelled_task_leaves_no_partial_files(site: SiteLayout, director
 
 async def test_output_accounts_for_files_omitted_from_long_list(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
-    executor = StageExecutor(open_transfers(site, roots=(directory,)))
+    executor = StageExecutor(open_transfers(site, stage_roots=(directory,)))
     items: list[dict[str, Json]] = [{"from": "file:a", "to": f"{'n' * 100}{n}"} for n in range(400)]
     output = await executor.execute(assignment(site, items, []))
     assert len(output["files"]) + output["omitted"] == 400
@@ -504,4 +539,4 @@ async def test_two_items_with_same_destination_are_rejected(
     (site.get_run_dir(RUN) / "d").mkdir(parents=True)
     items = [{"from": f"file:{source}", "to": to.replace("ROOT", str(directory))} for source, to in (first, second)]
     with pytest.raises(TaskFailedError, match="two items have the destination"):
-        await StageExecutor(open_transfers(site, roots=(directory,))).execute(assignment(site, items, []))
+        await StageExecutor(open_transfers(site, stage_roots=(directory,))).execute(assignment(site, items, []))

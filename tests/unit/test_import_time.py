@@ -38,6 +38,16 @@ def test_gc_threshold_is_raised_before_heavy_imports() -> None:
     assert printed_by(poll) == f"{GC_THRESHOLDS[0]} False"
 
 
+def test_validating_workflow_does_not_change_gc_threshold_of_users_program() -> None:
+    workflow = "workflow: w\ntasks: {t: {stage: [{from: 'file:a', to: a}]}}"
+    poll = (
+        "import gc, sys, warrener.workflow.loader as loader; gc.set_threshold(123); "
+        f"loader.load_workflow({workflow!r}); "
+        "print(gc.get_threshold()[0], 'warrener_services' in sys.modules)"
+    )
+    assert printed_by(poll) == "123 True"
+
+
 def test_client_imports_only_message_modules_that_it_needs() -> None:
     poll = (
         "import sys, warrener.client.sync_client; "

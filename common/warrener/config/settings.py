@@ -28,6 +28,7 @@ from warrener.core.ids import is_valid_name
 from warrener.core.sizes import parse_size
 from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
 from warrener.core.validation import format_error_detail
+from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 from warrener.scheduling.retries import LeaseDuration, PositiveDuration
 
 _TARGET_URL = re.compile(
@@ -275,8 +276,8 @@ class SiteSettings(CommonSettings):
     For example, `secret://hpc/key` is the file `hpc/key` in the secrets directory. Workflows cannot refer to secrets in
     a subdirectory.
     """
-    env_builder: Literal["auto", "uv", "pip"] = "auto"
-    """The tool that builds Python environments.
+    venv_installer: Literal["auto", "uv", "pip"] = "auto"
+    """The tool that builds the environments of `manager: venv`.
 
     `auto` uses uv if it is installed, and otherwise `python -m venv` and pip, which is slower.
     """
@@ -486,6 +487,11 @@ class SchedulerSettings(CommonSettings):
     """How long all workers of a site may be unresponsive before `on_site_lost` applies.
 
     A longer time allows runs to survive longer outages of a site.
+    """
+    placement_strategy: str = DEFAULT_PLACEMENT_STRATEGY
+    """The plug-in that improves the greedy assignment of tasks to workers, or `greedy` to keep that assignment.
+
+    `mincost` needs OR-Tools (`warrener[solver]`), and has no effect without it.
     """
     autoscaler: OptionalPath = None
     """The file of autoscaling rules by which `warrener serve autoscaler` starts and stops workers."""

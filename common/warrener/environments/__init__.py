@@ -1,1 +1,1 @@
-"""Python environments for jobs: the builder interface, the venv builder, and the locking and cleanup they share."""
+"""Software environments for jobs: the plug-in interface for builders, and the life cycle of their directories."""

@@ -20,7 +20,6 @@ completion marker and then checks the uses again. At least one of the two theref
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import fcntl
 import os
 import shutil
@@ -30,10 +29,17 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
 from warrener.core.ids import RunId
-from warrener.fs.safe_io import close_on_fork, open_directory, open_for_append, read_regular_file, write_atomically
+from warrener.fs.safe_io import (
+    close_on_fork,
+    open_directory,
+    open_for_append,
+    read_regular_file,
+    sync_filesystem,
+    write_atomically,
+)
 
 _COMPLETE_MARKER = ".complete"
-_DAMAGED_MARKER = f"{_COMPLETE_MARKER}.spoilt"
+_DAMAGED_MARKER = f"{_COMPLETE_MARKER}.damaged"
 _FILE_LIST = ".files"
 _BYTECODE_DIR = "__pycache__"  # Python may rewrite these files at any time.
 _MAX_MARKER_BYTES = 1 << 10
@@ -45,18 +51,11 @@ _FULL_CHECK_INTERVAL_S = 60.0
 
 
 def is_complete(directory: Path, digest: str) -> bool:
-    """Return whether the directory is a complete environment with this digest and an executable interpreter."""
+    """Return whether the directory is a complete environment with this digest."""
     try:
-        marked = read_regular_file(directory / _COMPLETE_MARKER, _MAX_MARKER_BYTES).decode("ascii").strip() == digest
+        return read_regular_file(directory / _COMPLETE_MARKER, _MAX_MARKER_BYTES).decode("ascii").strip() == digest
     except (OSError, UnicodeDecodeError):
         return False
-    # The venv's symlink to its interpreter breaks if that Python is removed from the host.
-    return marked and os.access(directory / "bin" / "python", os.X_OK)
-
-
-def is_published(directory: Path) -> bool:
-    """Return whether a build was completed in the directory, whatever its digest and even if it is now damaged."""
-    return os.path.lexists(directory / _COMPLETE_MARKER) or is_damaged(directory)
 
 
 def mark_damaged(directory: Path) -> None:
@@ -147,23 +146,9 @@ def publish(directory: Path, digest: str) -> None:
         write_atomically(
             dir_fd, _FILE_LIST, b"".join(entry + b"\0" for entry in _iter_file_entries(directory)), mode=_SHARED_MODE
         )
-        if ctypes.CDLL(None, use_errno=True).syncfs(dir_fd) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(directory))
+        sync_filesystem(dir_fd)
         write_atomically(dir_fd, _COMPLETE_MARKER, f"{digest}\n".encode("ascii"), mode=_SHARED_MODE, sync=True)
         os.fsync(dir_fd)
-
-
-def unpublish(directory: Path) -> Callable[[], None]:
-    """Withdraw the completion marker so that no new run uses the environment; return a function that restores it."""
-    marker, withdrawn_marker = directory / _COMPLETE_MARKER, directory / f"{_COMPLETE_MARKER}.withdrawn"
-    with suppress(FileNotFoundError, NotADirectoryError):
-        marker.rename(withdrawn_marker)
-
-    def restore() -> None:
-        with suppress(FileNotFoundError, NotADirectoryError):
-            withdrawn_marker.rename(marker)
-
-    return restore
 
 
 def remove_environment(directory: Path) -> None:
@@ -261,8 +246,11 @@ def lock_if_unused(directory: Path, known: Mapping[str, float]) -> Iterator[bool
 
 
 def _unpublish_if_unused(directory: Path, known: Mapping[str, float]) -> bool:
-    restore = unpublish(directory)
+    marker, withdrawn_marker = directory / _COMPLETE_MARKER, directory / f"{_COMPLETE_MARKER}.withdrawn"
+    with suppress(FileNotFoundError, NotADirectoryError):
+        marker.rename(withdrawn_marker)
     if list_uses(directory) == known:
         return True
-    restore()
+    with suppress(FileNotFoundError, NotADirectoryError):
+        withdrawn_marker.rename(marker)
     return False

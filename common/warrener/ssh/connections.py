@@ -28,7 +28,12 @@ _CIPHERS = (
     "aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "chacha20-poly1305@openssh.com", "aes256-ctr", "aes128-ctr",
 )  # fmt: skip
 """The ciphers in order of preference. The first ones are the fastest on processors with AES instructions."""
+DEFAULT_SSH_PORT = 22
 CONNECT_TIMEOUT_S = 15.0
+CHECKSUM_TIMEOUT_S = 3_600.0
+"""The timeout for a remote command that computes the checksum of one file."""
+MAX_BANNER_BYTES = 64 * 1024
+"""The maximum amount of output from a remote account's shell startup files."""
 _LOGIN_TIMEOUT_S = 30.0
 _KEEPALIVE_S = 15.0
 _SFTP_TIMEOUT_S = 300.0

@@ -8,14 +8,12 @@ from base64 import b64decode
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import asyncssh
 
 from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
-from warrener.ssh.connections import CONNECT_TIMEOUT_S, SshHost, find_ssh_config
-
-_DEFAULT_PORT: Final = 22
+from warrener.ssh.connections import CONNECT_TIMEOUT_S, DEFAULT_SSH_PORT, SshHost, find_ssh_config
 
 
 class OfferedHostKey(NamedTuple):
@@ -44,7 +42,7 @@ async def fetch_host_key(directory: Path, host: SshHost) -> OfferedHostKey:
     try:
         options = asyncssh.SSHClientConnectionOptions(config=config, host=host[0], port=port, client_keys=None)
         alias = options.host_key_alias or options.host
-        name = alias if options.port == _DEFAULT_PORT else f"[{alias}]:{options.port}"
+        name = alias if options.port == DEFAULT_SSH_PORT else f"[{alias}]:{options.port}"
         pinned = [key for line in _read_lines(directory) if _matches_host(line, name) and (key := _parse_key(line))]
         kinds = [*(kind.decode() for key in pinned for kind in key.sig_algorithms), "ssh-ed25519"]
         async with asyncio.timeout(CONNECT_TIMEOUT_S):

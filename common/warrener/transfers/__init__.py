@@ -1,1 +1,1 @@
-"""File transfers for data staging: the interface, and implementations for `file:`, HTTP, SFTP and `scp:` URLs."""
+"""The plug-in interface for file transfers, and the building blocks that transfers share."""

@@ -1,29 +1,37 @@
-"""The interface of transfers. A transfer copies files so that they arrive complete and verified, or not at all.
+"""The plug-in interface for transfers. A transfer gives `stage` tasks access to the files of one URL scheme.
 
-Every implementation guarantees the following:
+A transfer only opens and stores files. To copy a file, the `data_staging` service opens it with the transfer for its
+source, and stores it with the transfer for its destination. The run directory is accessed through the same interface.
+Subclass the class that matches what the scheme can do:
 
-* The destination file is created by an atomic rename, after its checksum has been verified and it has been synced. A
-  partial file is never visible.
-* Paths stay below their roots, even through symlinks. A path that leads outside raises `TaskFailedError` with the cause
-  `REJECTED`.
-* A transfer may keep connections open, for example one per host, until it is closed.
-* Any other failure raises `TaskFailedError` with the cause `STAGE`. The message names the source, the destination and
-  the reason: a missing file, a checksum mismatch with both digests, a full disk with the space needed, an HTTP status,
-  or a timeout.
+* `Transfer` reads single files.
+* `WritableTransfer` also writes single files.
+* `DirectoryTransfer` also reads and writes whole directories.
 
-A *location* is a URL or a path below the run directory. A location that ends with a slash is a directory.
+All methods report failures by raising `TaskFailedError`, with a message that names the location and the reason. The
+cause is `REJECTED` if the location is invalid or not allowed, and `STAGE` otherwise. Any user who can submit a workflow
+can choose a URL, so a transfer must check that the operator allows access to it.
+
+A *location* is a URL, or a path relative to the run directory. A location that ends with a slash is a directory. See
+docs/plugins.md.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, ClassVar, Final, Self
 
-from warrener.core.closeable import AsyncCloseable
-from warrener.core.errors import TaskFailedError
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.validation import suggest_name
+from warrener.plugins import PluginError, PluginGroup
+
+if TYPE_CHECKING:
+    from warrener.config.settings import SiteSettings
+    from warrener.ssh.connections import SshConnectionPool, SshHost
+    from warrener.transfers.paths import ConfinedPath
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 """The delays before resuming after consecutive interruptions with no progress between them."""
@@ -53,7 +61,7 @@ class SourceFile:
         size_bytes: The size, if it is known.
         stored_bytes: The space used on disk, which is less than the size for a sparse file.
         mode: The permission bits.
-        mtime_s: The modification time, as a Unix time.
+        mtime_s: The modification time, as a Unix time. For a file in a directory, it must match the manifest.
         sha256: The digest that the content must have.
         seekable: Whether reading can start at any offset.
         remote_location: The SSH host and the path of the file, for direct copies between hosts.
@@ -67,7 +75,7 @@ class SourceFile:
     mtime_s: int | None = None
     sha256: str | None = None
     seekable: bool = True
-    remote_location: tuple[tuple[str, int | None], str] | None = None
+    remote_location: tuple[SshHost, str] | None = None
 
     @property
     def remote_mode(self) -> int:
@@ -80,11 +88,6 @@ class SourceFile:
 
 TransferObserver = Callable[[SourceFile], SourceFile]
 """Wraps a source file in order to observe the bytes that are read from it."""
-
-
-def pass_through(source: SourceFile) -> SourceFile:
-    """Return the source unchanged. This is the default observer."""
-    return source
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,109 +108,176 @@ class Manifest:
     files: tuple[ManifestEntry, ...]
 
 
-class FileReader(Protocol):
-    """Opens files for reading."""
-
-    def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
-        """Return a context manager that opens the file at a location."""
-        ...
-
-
-@runtime_checkable
-class FileWriter(Protocol):
-    """Writes single files."""
-
-    async def store(self, source: SourceFile, location: str) -> TransferredFile:
-        """Write an open source file to a location."""
-        ...
-
-
-@runtime_checkable
-class DirectoryStore(FileReader, Protocol):
-    """Reads and writes files and whole directories.
-
-    A directory is first written to a hidden staging directory, which is renamed once all files have arrived.
+@dataclass(frozen=True, slots=True)
+class FileStatus:
+    """The state of a file or directory that a sensor is waiting for.
 
     Attributes:
-        is_remote: Whether the files cross a network, which makes it worthwhile to request checksums from their host.
+        is_directory: Whether the location is a directory.
+        size_bytes: The size of a file. For a directory, the sensor adds up the sizes in its manifest instead.
+        version: Any text that changes when the content does, such as a modification time or an ETag.
     """
 
-    is_remote: bool
+    is_directory: bool
+    size_bytes: int
+    version: str
 
-    async def store(self, source: SourceFile, location: str, *, staged: bool = False) -> TransferredFile:
-        """Write an open source file to a location.
 
-        Args:
-            source: The file to copy.
-            location: The destination.
-            staged: Whether the destination is inside a staging directory. If so, the file is written directly under its
-                final name, and gets the source's modification time once it is complete.
+@dataclass(frozen=True, slots=True)
+class TransferContext:
+    """The resources that a worker provides to its transfers.
+
+    Attributes:
+        settings: The worker's settings, which include the directories and hosts that staging may access.
+        ssh: The worker's SSH connections. All transfers share them, and the worker closes them.
+    """
+
+    settings: SiteSettings
+    ssh: SshConnectionPool
+
+
+class Transfer(ABC):
+    """Reads single files from the URLs of one scheme.
+
+    A worker creates one instance when it first needs the scheme, and all of its tasks use that instance concurrently.
+    Methods run in the worker's event loop, so they must not block. Every process that validates workflows imports the
+    class, so import slow libraries inside the methods.
+    """
+
+    is_remote: ClassVar[bool] = True
+    """Whether the files cross a network. Only such files are added to the site's input cache."""
+
+    @classmethod
+    def from_context(cls, context: TransferContext) -> Self:  # noqa: ARG003 - used by subclasses
+        """Create the transfer of a worker, without connecting yet. By default, the constructor gets no arguments.
+
+        Raises:
+            InvalidSettingsError: If the transfer is not configured correctly.
         """
-        ...
+        return cls()
 
+    @classmethod  # noqa: B027 - optional
+    def validate_url(cls, url: str) -> None:
+        """Check the syntax of a URL while a workflow is validated. By default, every URL is accepted.
+
+        This also runs on clients, gateways and schedulers, so it must not depend on settings or do any I/O.
+
+        Raises:
+            ValueError: If the URL is invalid. The message is shown to the user.
+        """
+
+    def for_run(self, run_dir: ConfinedPath) -> Transfer:  # noqa: ARG002 - used by subclasses
+        """Return the transfer to use for a task of the run that has this directory. By default, this is `self`.
+
+        Override this method if URLs can refer to files in the run directory. The result is not closed separately.
+        """
+        return self
+
+    @abstractmethod
+    def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
+        """Return a context manager that opens a file for reading.
+
+        Entering it must fail if the file is missing or access is denied, even if the content is never read. The caller
+        verifies the size and the checksum of the content.
+        """
+
+    async def stat(self, location: str) -> FileStatus | None:
+        """Return the status of a file or directory for a `file` sensor, or `None` if it does not exist yet.
+
+        By default, the scheme does not support sensors.
+
+        Raises:
+            TargetDownError: If the status cannot be determined at the moment. The sensor then checks again later.
+        """
+        raise TaskFailedError(
+            FailureCause.REJECTED,
+            f"a file sensor cannot check {location.partition(':')[0]}: URLs; "
+            "use a path or a file: URL, or an http sensor for web URLs",
+        )
+
+    async def close(self) -> None:  # noqa: B027 - optional
+        """Close the transfer's own connections when the worker stops."""
+
+
+class WritableTransfer(Transfer):
+    """Reads and writes single files."""
+
+    @abstractmethod
+    async def store(self, source: SourceFile, location: str) -> TransferredFile:
+        """Write a file, creating its parent directories and replacing any existing file.
+
+        The file must appear atomically, and only after it is durable and `verify_transfer` has accepted its size and
+        checksum. If the call fails or is cancelled, an existing file must remain unchanged.
+        """
+
+    def normalize_destination(self, location: str) -> str:
+        """Return the canonical form of a destination, without a trailing slash.
+
+        A task fails if two of its items have the same canonical destination. Override this method if several URLs can
+        name the same file.
+        """
+        return location.rstrip("/")
+
+
+class DirectoryTransfer(WritableTransfer):
+    """Reads and writes single files and whole directories.
+
+    A directory is first written to a hidden staging directory, which is committed once all files have arrived. A method
+    may raise `TransferInterruptedError`, after which the directory transfer waits and resumes.
+    """
+
+    @abstractmethod
     async def build_manifest(self, location: str) -> Manifest:
         """List the files in a directory, or those that match the wildcards of a location.
 
-        Raises:
-            TaskFailedError: If there are too many files.
+        `warrener.transfers.directories.list_matching_files` implements the wildcards and the limits.
         """
-        ...
 
+    @abstractmethod
     async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
         """Return the SHA-256 digest of each path in a directory, or `None` if it is missing or cannot be computed."""
-        ...
 
+    @abstractmethod
     async def has_directory(self, directory: str) -> bool:
-        """Return whether a directory exists."""
-        ...
+        """Return whether a destination directory exists."""
 
+    @abstractmethod
     async def get_free_bytes(self, directory: str) -> int | None:
         """Return the free space for a directory, which need not exist yet, or `None` if the host does not report it."""
-        ...
 
+    @abstractmethod
+    async def store_staged(self, source: SourceFile, location: str) -> TransferredFile:
+        """Write a file into a staging directory.
+
+        Unlike `store`, this need not be atomic or durable. The file gets the source's modification time once it is
+        complete, which tells a later attempt that it can skip the file.
+        """
+
+    @abstractmethod
     async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
-        """Rename a staging directory to its final name. If that directory exists, move the files into it one by one.
+        """Make a staging directory durable and rename it. If the destination exists, move the files into it instead.
 
         Args:
-            staging_dir: The location of the staging directory.
+            staging_dir: The location of the staging directory. It does not exist if there are no files.
             directory: The final location.
             files: All files in the staging directory, with relative paths.
         """
-        ...
 
 
-class Transfer(AsyncCloseable, FileReader, Protocol):
-    """Transfers files for one or more URL schemes, such as `file`, or `http` and `https`."""
+TRANSFERS: Final = PluginGroup[Transfer]("warrener.transfers", "transfer", Transfer)
+"""The installed transfers, by URL scheme."""
 
-    schemes: tuple[str, ...]
 
-    async def fetch(
-        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
-    ) -> TransferredFile:
-        """Copy a file from a URL into the run directory.
-
-        Args:
-            source: The URL of the file.
-            destination: A local path below the run directory.
-            sha256: The digest that the file must have, if it is known.
-            observer: Wraps the source, for example to report progress.
-
-        Raises:
-            TaskFailedError: If the transfer fails or is not allowed.
-        """
-        ...
-
-    async def deliver(
-        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
-    ) -> TransferredFile:
-        """Copy a file from the run directory to a URL.
-
-        Args:
-            source: A local path below the run directory.
-            destination: The URL to write to.
-            observer: Wraps the source, for example to report progress.
-
-        Raises:
-            TaskFailedError: If the transfer fails. The cause is `REJECTED` if the scheme is read-only.
-        """
-        ...
+def load_transfer_class(url: str) -> type[Transfer]:
+    """Return the class of the transfer for a URL. Raises `ValueError`, for use in validators, if there is none."""
+    scheme, installed = url.partition(":")[0], TRANSFERS.list_names()
+    if scheme not in installed:
+        if scheme in ("ssh", "rsync"):
+            hint = "; use sftp:, which the same servers support"
+        else:
+            hint = suggest_name(scheme, installed) or "; install a transfer plug-in for this scheme"
+        raise ValueError(f"staging supports {', '.join(f'{name}:' for name in installed)}, not {scheme[:40]}:{hint}")
+    try:
+        return TRANSFERS.load(scheme)
+    except PluginError as error:
+        raise ValueError(str(error)) from error

@@ -1,29 +1,24 @@
-"""Downloads over HTTP and HTTPS, restricted to the addresses that `address_checks` allows.
+"""HTTP requests to URLs that users supply, restricted to the addresses that `address_checks` allows.
+
+`RestrictedHttpClient` sends single requests for sensors, webhooks and HTTP jobs. The HTTP transfer is built from the
+same functions.
 
 Up to five redirects are followed. The address of each one is checked again, and a redirect from HTTPS to HTTP is
-rejected. The body is stored without decoding, so that sizes and checksums match the source. Proxy settings from the
-environment are ignored, because a proxy would resolve the name again without the check. Retries are left to the
-scheduler.
-
-`RestrictedHttpClient` applies the same address checks to single requests to user-supplied URLs, for sensors, webhooks
-and HTTP jobs.
+rejected. Proxy settings from the environment are ignored, because a proxy would resolve the name again without the
+check.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
-from contextlib import aclosing, asynccontextmanager
-from dataclasses import replace
-from datetime import timedelta
-from functools import cached_property, partial
-from pathlib import Path
-from typing import NamedTuple, TypeVar
+from collections.abc import Iterable, Mapping
+from contextlib import aclosing
+from functools import cached_property
+from typing import NamedTuple
 
 import httpx
 
-from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import (
     FailureCause,
     TargetDownError,
@@ -31,147 +26,10 @@ from warrener.core.errors import (
     describe_error,
     explain_connection_error,
 )
-from warrener.fs.site import SiteLayout
-from warrener.transfers import address_checks
-from warrener.transfers.address_checks import resolve_allowed_addresses
-from warrener.transfers.base import SourceFile, TransferObserver, TransferredFile, pass_through
-from warrener.transfers.local import confine_to_run_dir
-from warrener.transfers.receiver import receive_file
-
-T = TypeVar("T")
+from warrener.transfers.address_checks import Resolver, resolve_allowed_addresses, resolve_host
 
 MAX_REDIRECTS = 5
-_REDIRECT_STATUSES = frozenset({301, 302, 303, 307, 308})
 DEFAULT_PORTS = {"http": 80, "https": 443}
-_CHUNK_BYTES = 1024 * 1024
-
-
-class HttpTransfer(AsyncCloseable):
-    """Downloads files over HTTP/1.1.
-
-    Args:
-        site: The site whose run directories receive the files.
-        allowed: The hosts that may have private addresses.
-        limit_bytes: The maximum size of one file.
-        timeout: The timeout for connecting, and for each wait for more data.
-        chunk_timeout: The timeout for receiving 1 MiB, which stops a server that sends data very slowly. The default
-            requires about 1 kB/s, which even slow links reach.
-        resolve: The function that resolves host names.
-    """
-
-    schemes: tuple[str, ...] = ("http", "https")
-
-    def __init__(
-        self,
-        site: SiteLayout,
-        allowed: Iterable[str] = (),
-        *,
-        limit_bytes: int = 1 << 40,
-        timeout: timedelta = timedelta(seconds=60),
-        chunk_timeout: timedelta = timedelta(seconds=1000),
-        resolve: address_checks.Resolver = address_checks.resolve_host,
-    ) -> None:
-        self._runs = site.root / "runs"
-        self._allowed = frozenset(host.lower() for host in allowed)
-        self._limit_bytes = limit_bytes
-        self._timeout_s = timeout.total_seconds()
-        self._chunk_timeout_s = chunk_timeout.total_seconds()
-        self._resolve = resolve
-
-    async def fetch(
-        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
-    ) -> TransferredFile:
-        to = confine_to_run_dir(self._runs, destination)
-        async with self.open(source) as file:
-            return await receive_file(observer(replace(file, sha256=sha256)), to)
-
-    @asynccontextmanager
-    async def open(self, location: str) -> AsyncIterator[SourceFile]:
-        url = parse_url(location)
-        try:
-            async with self._open_response(url) as response:
-                size_bytes = self._get_content_length(response, url)
-                yield SourceFile(redact_url(url), partial(self._iter_chunks, response, url), size_bytes, seekable=False)
-        except httpx.HTTPError as error:
-            raise self._build_error(error, url) from error
-
-    async def close(self) -> None:
-        """Do nothing, because each connection is closed together with its file."""
-
-    async def deliver(
-        self,
-        source: Path,
-        destination: str,
-        *,
-        observer: TransferObserver = pass_through,  # noqa: ARG002
-    ) -> TransferredFile:
-        raise TaskFailedError(
-            FailureCause.REJECTED,
-            f"cannot deliver {source} to {destination}: HTTP uploads are not supported; deliver to a file: URL",
-        )
-
-    @asynccontextmanager
-    async def _open_response(self, url: httpx.URL) -> AsyncIterator[httpx.Response]:
-        """Follow any redirects, and yield the open response that contains the file."""
-        timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
-        async with httpx.AsyncClient(verify=ssl.create_default_context(), timeout=timeout, trust_env=False) as client:
-            current_url = url
-            for _ in range(MAX_REDIRECTS + 1):
-                response = await self._await_with_timeout(
-                    send_checked(client, "GET", current_url, self._allowed, self._resolve), url
-                )
-                try:
-                    if response.status_code == httpx.codes.OK:
-                        yield response
-                        return
-                    current_url = get_redirect_url(response, current_url, url)
-                finally:
-                    await response.aclose()
-        raise TaskFailedError(
-            FailureCause.STAGE, f"cannot stage {redact_url(url)}: more than {MAX_REDIRECTS} redirects"
-        )
-
-    def _get_content_length(self, response: httpx.Response, url: httpx.URL) -> int | None:
-        text = response.headers.get("Content-Length", "")
-        size_bytes = int(text) if text.isdecimal() else None
-        if size_bytes is not None and size_bytes > self._limit_bytes:
-            raise self._build_too_large_error(url, size_bytes)
-        return size_bytes
-
-    async def _iter_chunks(self, response: httpx.Response, url: httpx.URL, _start: int) -> AsyncIterator[bytes]:
-        received_bytes = 0
-        chunks = response.aiter_raw(_CHUNK_BYTES)
-        while chunk := await self._await_with_timeout(anext(chunks, b""), url):
-            received_bytes += len(chunk)
-            if received_bytes > self._limit_bytes:
-                raise self._build_too_large_error(url, received_bytes)
-            yield chunk
-
-    async def _await_with_timeout(self, awaitable: Awaitable[T], url: httpx.URL) -> T:
-        """Wait for the response headers or a chunk of the body. Raises `TaskFailedError` if the server is too slow."""
-        try:
-            async with asyncio.timeout(self._chunk_timeout_s):
-                return await awaitable
-        except TimeoutError as error:
-            raise TaskFailedError(
-                FailureCause.STAGE,
-                f"cannot stage {redact_url(url)}: the server is too slow, "
-                f"less than 1 MiB was received in {self._chunk_timeout_s:g} s",
-            ) from error
-
-    def _build_too_large_error(self, url: httpx.URL, size_bytes: int) -> TaskFailedError:
-        return TaskFailedError(
-            FailureCause.STAGE,
-            f"cannot stage {redact_url(url)}: it has {size_bytes} bytes or more (maximum: {self._limit_bytes})",
-        )
-
-    def _build_error(self, error: httpx.HTTPError, url: httpx.URL) -> TaskFailedError:
-        reason = explain_connection_error(describe_error(error))
-        if isinstance(error, httpx.ConnectTimeout | httpx.ConnectError):
-            reason = f"cannot connect to {url.host}: {reason}"
-        elif isinstance(error, httpx.TimeoutException):
-            reason = f"no data for {self._timeout_s:g} s"
-        return TaskFailedError(FailureCause.STAGE, f"cannot stage {redact_url(url)}: {reason}")
 
 
 async def send_checked(
@@ -179,7 +37,7 @@ async def send_checked(
     method: str,
     url: httpx.URL,
     allowed: frozenset[str],
-    resolve: address_checks.Resolver = address_checks.resolve_host,
+    resolve: Resolver = resolve_host,
     *,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
@@ -192,9 +50,7 @@ async def send_checked(
         "Accept-Encoding": "identity",
         "User-Agent": "warrener",
     }
-    for address in await address_checks.resolve_allowed_addresses(
-        url.host, url.port or DEFAULT_PORTS[url.scheme], allowed, resolve
-    ):
+    for address in await resolve_allowed_addresses(url.host, url.port or DEFAULT_PORTS[url.scheme], allowed, resolve):
         request = client.build_request(
             method,
             url.copy_with(host=address),
@@ -238,7 +94,7 @@ def parse_url(text: str) -> httpx.URL:
 
 def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_url: httpx.URL) -> httpx.URL:
     """Return the redirect target of a non-200 response. Raises `TaskFailedError` if it has no acceptable one."""
-    if response.status_code not in _REDIRECT_STATUSES or "Location" not in response.headers:
+    if not response.has_redirect_location:
         status = f"{response.status_code} {response.reason_phrase}".strip()
         suffix = "" if current_url == original_url else f" (after a redirect to {redact_url(current_url)})"
         raise TaskFailedError(

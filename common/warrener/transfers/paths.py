@@ -7,10 +7,6 @@ symlink, because it comes from the settings.
 
 openat2(RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS) gives the same guarantee in one call. It is not used, because the
 standard library lacks it, older seccomp filters in containers block it, and it cannot create missing directories.
-
-`StagingRoots` holds the directories outside the site that `file:` URLs may name (`WARRENER_STAGE_ROOTS`). Warrener's
-own state, keys and secrets stay inaccessible even if they are inside a root. `warrener up` can therefore be started in
-a home directory without exposing the keys below it.
 """
 
 from __future__ import annotations
@@ -23,15 +19,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.safe_io import open_directory_fd
 
-_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+READ_ONLY_PREFIX = "ro:"
+"""The prefix that marks a root in the settings as read-only."""
 _LINK_ERRORS = frozenset({errno.ELOOP, errno.ENOTDIR})
 
 
 @dataclass(frozen=True, slots=True)
 class ConfinedPath:
-    """A file, given as a root directory and the path components below it."""
+    """A file or directory, given as a root directory and the path components below it."""
 
     root: Path
     names: tuple[str, ...]
@@ -43,6 +41,10 @@ class ConfinedPath:
     @property
     def path(self) -> Path:
         return self.root.joinpath(*self.names)
+
+    def join(self, relative: str) -> ConfinedPath:
+        """Return a file below this directory. Raises `TaskFailedError` in the same cases as `confine_path`."""
+        return ConfinedPath(self.root, (*self.names, *confine_path(self.path, relative).names))
 
     def __str__(self) -> str:
         return str(self.path)
@@ -66,6 +68,18 @@ def confine_path(root: Path, relative: str) -> ConfinedPath:
             FailureCause.REJECTED, f"the path {relative!r} names a directory: add the name of the file"
         )
     return ConfinedPath(root, names)
+
+
+def confine_to_run_dir(runs: Path, path: Path) -> ConfinedPath:
+    """Convert a path below a run directory to a `ConfinedPath`.
+
+    Raises:
+        TaskFailedError: If the path is anywhere else. The cause is `REJECTED`.
+    """
+    file = confine_path(runs, os.path.relpath(path, runs)) if ".." not in path.parts else None
+    if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run directory and a file in it
+        raise TaskFailedError(FailureCause.REJECTED, f"{path} is not inside a run directory in {runs}")
+    return file
 
 
 def find_containing_root(roots: Sequence[Path], path: str) -> ConfinedPath | None:
@@ -133,7 +147,7 @@ def _open_child_dir(directory: int, name: str, file: ConfinedPath, depth: int, *
         else:
             os.fsync(directory)
     try:
-        return os.open(name, _DIRECTORY_FLAGS, dir_fd=directory)
+        return open_directory_fd(name, parent_fd=directory)
     except OSError as error:
         _reject_symlink(error, directory, file, depth)
         raise
@@ -153,67 +167,3 @@ def _reject_symlink(error: OSError, directory: int, file: ConfinedPath, depth: i
             FailureCause.REJECTED,
             f"{link} is a symbolic link, and staging does not follow links; use the path of its target",
         ) from error
-
-
-READ_ONLY_PREFIX = "ro:"
-"""The prefix that marks a root as read-only."""
-
-
-@dataclass(frozen=True, slots=True)
-class StagingRoots:
-    """The directories that staging may read and write. `forbidden` directories are excluded, even inside a root."""
-
-    readable: tuple[Path, ...]
-    writable: tuple[Path, ...]
-    forbidden: tuple[Path, ...]
-
-    @classmethod
-    def from_settings(cls, roots: Sequence[Path], forbidden: Sequence[Path]) -> StagingRoots:
-        """Parse the configured roots.
-
-        Raises `InvalidSettingsError` if one is `/` or is inside a forbidden directory.
-        """
-        readable, writable = [], []
-        for root in roots:
-            path = Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/")
-            _validate_root(path.resolve(), forbidden)
-            readable.append(path)
-            if path == root:
-                writable.append(path)
-        return cls(tuple(readable), tuple(writable), tuple(directory.resolve() for directory in forbidden))
-
-    def check(self, file: ConfinedPath) -> ConfinedPath:
-        """Return the file unchanged, or raise `TaskFailedError` if it is inside a forbidden directory."""
-        resolved = file.root.resolve().joinpath(*file.names)
-        if any(resolved.is_relative_to(directory) for directory in self.forbidden):
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"{file} is in one of Warrener's own directories, which staging cannot read or write",
-            )
-        return file
-
-
-def require_directories(roots: Sequence[Path]) -> None:
-    """Check that the staging roots exist. This is called when a worker starts.
-
-    Raises:
-        InvalidSettingsError: If a root is not a directory.
-    """
-    for root in roots:
-        if not (path := Path(str(root).removeprefix(READ_ONLY_PREFIX))).is_dir():
-            raise InvalidSettingsError(
-                f"WARRENER_STAGE_ROOTS names {path}, which is not a directory: create or mount it, or correct the path"
-            )
-
-
-def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:
-    if path == Path("/"):
-        raise InvalidSettingsError(
-            "WARRENER_STAGE_ROOTS names /, which would expose every file: list only the data directories"
-        )
-    for directory in forbidden:
-        if path.is_relative_to(directory.resolve()):
-            raise InvalidSettingsError(
-                f"WARRENER_STAGE_ROOTS names {path}, which is inside {directory}, "
-                "where Warrener keeps its own files. Choose a directory outside it"
-            )

@@ -35,16 +35,16 @@ class IncomingFile:
     user-facing error.
 
     If the transfer of a large file with a known checksum is interrupted, the partial file is kept and the next transfer
-    resumes it. A `hidden` file is inside a staging directory, so it is written directly under its final name.
+    resumes it. A `staged` file is inside a staging directory, so it is written directly under its final name.
     """
 
-    def __init__(self, source: SourceFile, destination: ConfinedPath, *, hidden: bool) -> None:
+    def __init__(self, source: SourceFile, destination: ConfinedPath, *, staged: bool) -> None:
         self.destination = destination
         size_bytes, stored_bytes = source.size_bytes, source.stored_bytes
         self._is_sparse = size_bytes is not None and stored_bytes is not None and stored_bytes < size_bytes
         self.size_bytes = 0
         self._digest = hashlib.sha256()
-        self._is_hidden, self._changed_s = hidden, source.mtime_s
+        self._is_staged, self._mtime_s = staged, source.mtime_s
         self._is_resumable = source.seekable and source.sha256 is not None and (size_bytes or 0) >= MIN_RESUMABLE_BYTES
         self._is_finished = False
         with open_parent_dir(destination, create=True) as directory:
@@ -59,7 +59,7 @@ class IncomingFile:
 
     def _open_partial(self, source: SourceFile) -> tuple[str, int]:
         """Open the partial file that an earlier transfer left behind, or create a new one."""
-        if self._is_hidden:
+        if self._is_staged:
             return self.destination.name, os.open(self.destination.name, _WRITE_FLAGS, source.mode, dir_fd=self._dir_fd)
         if self._is_resumable:
             # Another transfer may be writing the file, or a job may have put something at its path.
@@ -123,9 +123,9 @@ class IncomingFile:
         """Sync the file, move it into place, and return its digest."""
         if self._is_sparse:
             os.ftruncate(self._file, self.size_bytes)  # The file may end with a hole.
-        if self._is_hidden:  # The staging directory is synced as a whole later.
-            changed_s = self._changed_s or 0
-            os.utime(self._file, (changed_s, changed_s))
+        if self._is_staged:  # The staging directory is synced as a whole later.
+            mtime_s = self._mtime_s or 0
+            os.utime(self._file, (mtime_s, mtime_s))
         else:
             os.fsync(self._file)
             os.rename(self._name, self.destination.name, src_dir_fd=self._dir_fd, dst_dir_fd=self._dir_fd)
@@ -171,10 +171,10 @@ class IncomingFile:
         return disk_stats.f_bavail * disk_stats.f_frsize
 
 
-async def receive_file(source: SourceFile, destination: ConfinedPath, *, hidden: bool = False) -> TransferredFile:
+async def receive_file(source: SourceFile, destination: ConfinedPath, *, staged: bool = False) -> TransferredFile:
     """Write a source to its destination, so that it arrives complete and verified or not at all.
 
-    Set `hidden` if the destination is inside a staging directory.
+    Set `staged` if the destination is inside a staging directory.
 
     Raises:
         TaskFailedError: If the transfer fails.
@@ -182,7 +182,7 @@ async def receive_file(source: SourceFile, destination: ConfinedPath, *, hidden:
     written_bytes = 0
     try:
         async with acquire_in_thread(
-            lambda: IncomingFile(source, destination, hidden=hidden), IncomingFile.close
+            lambda: IncomingFile(source, destination, staged=staged), IncomingFile.close
         ) as incoming:
             start = await run_in_thread(incoming.resume)
             try:

@@ -6,12 +6,11 @@ import asyncio
 import json
 import os
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
-from urllib.parse import unquote, urlsplit
+from typing import Final, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
@@ -19,19 +18,22 @@ from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.posix import normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.validation import format_name, has_scheme
+from warrener.fs.site import SiteLayout
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.progress import update_progress
-from warrener.transfers.base import DirectoryStore, FileWriter, SourceFile, Transfer, TransferredFile
-from warrener.transfers.directories import join_location, transfer_directory
+from warrener.transfers.base import DirectoryTransfer, SourceFile, Transfer, TransferredFile, WritableTransfer
+from warrener.transfers.directories import join_location
 from warrener.transfers.http import RestrictedHttpClient
-from warrener.transfers.local import FileTransfer, RunFileStore
 from warrener.transfers.paths import open_source
 from warrener.worker.executor import Assignment
 from warrener.workflow.planning.map_items import ReadItemsSpec, read_item_page
 from warrener.workflow.spec.kinds import StageItemSpec, StageSpec
+from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
 from warrener_services.data_staging.sensors import check_file_sensor, check_url_sensor
+from warrener_services.data_staging.transfers.file import RunDirectory
+from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 
@@ -92,7 +94,26 @@ class StageProgressTracker:
 
 MAX_CONCURRENT_ITEMS = 4
 """The maximum number of items of one task that are transferred concurrently."""
-_SSH_PORT = 22
+
+
+class _Copy(NamedTuple):
+    """An item of a stage task, with the transfers for its source and its destination."""
+
+    item: StageItemSpec
+    reader: Transfer
+    writer: WritableTransfer
+
+    def normalize_destination(self) -> str:
+        """Return a canonical form of the destination, so that different spellings compare equal."""
+        with suppress(TaskFailedError, ValueError):  # The transfer itself reports an invalid URL later.
+            return self.writer.normalize_destination(self.item.to)
+        return self.item.to
+
+    def describe(self, files: Sequence[TransferredFile]) -> str:
+        """Return the log line for a finished copy."""
+        size = format_size(sum(file.size_bytes for file in files))
+        summary = f"{len(files):,} files, {size}" if self.item.is_directory else f"{size}, sha256 {files[0].sha256}"
+        return f"staged {_redact(self.item.source, self.reader)} to {_redact(self.item.to, self.writer)}: {summary}\n"
 
 
 class StageExecutor:
@@ -103,136 +124,98 @@ class StageExecutor:
 
     kind = TaskKind.STAGE
 
-    def __init__(
-        self, transfers: Mapping[str, Transfer], input_cache: InputCache | None = None, hosts: Sequence[str] = ()
-    ) -> None:
-        """Create the executor. `hosts` lists the hosts with private addresses that sensors may access."""
-        self._transfers, self._input_cache, self._http = transfers, input_cache, RestrictedHttpClient(hosts)
+    def __init__(self, transfers: TransferRegistry) -> None:
+        self._transfers, self._settings = transfers, transfers.context.settings
+        self._http = RestrictedHttpClient(self._settings.stage_hosts)
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
-        return await (
-            check_url_sensor(self._http, request.location)
-            if request.type == "http"
-            else check_file_sensor(self._transfers, request)
-        )
+        if request.type == "http":
+            return await check_url_sensor(self._http, request.location)
+        return await check_file_sensor(self._transfers, request)
 
     async def execute(self, assignment: Assignment) -> Json:
-        assignment.failure_note = assignment.site.get_removal_hint(assignment.dispatch.run)
-        directory = assignment.site.get_run_dir(assignment.dispatch.run, assignment.dispatch.project)
-        run = RunFileStore(assignment.site.runs_dir, directory)
-        if "read" in assignment.dispatch.body:
+        site, dispatch = assignment.site, assignment.dispatch
+        assignment.failure_note = site.get_removal_hint(dispatch.run)
+        directory = site.get_run_dir(dispatch.run, dispatch.project)
+        run = RunDirectory(site, directory)
+        if "read" in dispatch.body:
             return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemsSpec), run)
         items = assignment.parse_spec(StageSpec).items
-        destinations = await asyncio.to_thread(lambda: [self._normalize_destination(item) for item in items])
+        copies = [self._plan_copy(item, run) for item in items]
+        destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
         _check_distinct(items, destinations)
-        arrived = await self._transfer_all(items, run, assignment)
-        _check_nothing_overwritten(items, destinations, arrived)
-        order, own = assignment.dispatch, AttemptWorkDirectory(assignment.site.work_dir, assignment.dispatch.ref)
-        await asyncio.to_thread(lambda: own.record_staged(_incoming_paths(items, arrived), directory, order.iteration))
+        transferred = await self._copy_all(copies, run, assignment)
+        _check_nothing_overwritten(items, destinations, transferred)
+        work_dir = AttemptWorkDirectory(site.work_dir, dispatch.ref)
+        await asyncio.to_thread(
+            lambda: work_dir.record_staged(_list_incoming_paths(items, transferred), directory, dispatch.iteration)
+        )
         return _build_output(
-            [_describe_file(item, file) for item, files in zip(items, arrived, strict=True) for file in files],
+            [_describe_file(item, file) for item, files in zip(items, transferred, strict=True) for file in files],
             directory,
         )
 
-    def _normalize_destination(self, item: StageItemSpec) -> str:
-        """Return a canonical form of an item's destination, so that different spellings compare equal."""
-        if item.is_incoming:
-            return normalize_path(item.to)
-        with suppress(TaskFailedError, ValueError):  # The transfer itself reports an invalid URL later.
-            if isinstance(backend := self._get_transfer(item.to), FileTransfer):
-                file = backend.resolve(join_location(item.to, "any") if item.is_directory else item.to, writing=True)
-                return f"file:{file.root.resolve().joinpath(*file.names[: -1 if item.is_directory else None])}"
-            url = urlsplit(item.to)
-            return f"ssh://{url.hostname}:{url.port or _SSH_PORT}{normalize_path(unquote(url.path))}"
-        return item.to
+    def _plan_copy(self, item: StageItemSpec, run: RunDirectory) -> _Copy:
+        reader, writer = (
+            self._transfers.get_for_url(location).for_run(run.directory) if has_scheme(location) else run
+            for location in (item.source, item.to)
+        )
+        assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
+        return _Copy(item, reader, writer)
 
-    async def _transfer_all(
-        self, items: Sequence[StageItemSpec], run: RunFileStore, assignment: Assignment
+    async def _copy_all(
+        self, copies: Sequence[_Copy], run: RunDirectory, assignment: Assignment
     ) -> Sequence[Sequence[TransferredFile]]:
-        """Transfer all items concurrently. The first failure cancels the other transfers and is raised."""
+        """Copy all items concurrently. The first failure cancels the other copies and is raised."""
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_ITEMS)
-        progress = StageProgressTracker(assignment, len(items))
+        progress = StageProgressTracker(assignment, len(copies))
 
-        async def transfer_item(item: StageItemSpec) -> Sequence[TransferredFile]:
+        async def copy_item(copy: _Copy) -> Sequence[TransferredFile]:
             async with semaphore:
-                arrived = await self._transfer_item(item, run, progress)
-            assignment.log(
-                "stdout", f"staged {_redact_location(item.source)} to {item.to}: {_format_summary(item, arrived)}\n"
-            )
-            return arrived
+                if copy.item.is_directory:
+                    files = await _copy_directory(copy, run, progress)
+                else:
+                    files = [await self._copy_file(copy, run, assignment.site, progress)]
+            assignment.log("stdout", copy.describe(files))
+            return files
 
         try:
             async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(transfer_item(item)) for item in items]
+                tasks = [group.create_task(copy_item(copy)) for copy in copies]
         except BaseExceptionGroup as failures:
             raise failures.exceptions[0] from failures.exceptions[0].__cause__
         progress.finish()
         return [task.result() for task in tasks]
 
-    async def _transfer_item(
-        self, item: StageItemSpec, run: RunFileStore, progress: StageProgressTracker
-    ) -> Sequence[TransferredFile]:
-        if item.is_directory:
-            source_store, destination_store = (
-                self._get_directory_store(location, run) for location in (item.source, item.to)
+    async def _copy_file(
+        self, copy: _Copy, run: RunDirectory, site: SiteLayout, progress: StageProgressTracker
+    ) -> TransferredFile:
+        (item, reader, writer), cache_bytes = copy, self._settings.input_cache_size
+        if cache_bytes is not None and item.sha256 is not None and item.is_incoming and reader.is_remote:
+            return await InputCache(site, cache_bytes).fetch(
+                reader, item.source, run.resolve(item.to), sha256=item.sha256, observer=progress.observe_single_file
             )
-            return await transfer_directory(
-                source_store,
-                item.source,
-                destination_store,
-                item.to,
-                owner=str(run.directory),
-                expect=progress.expect,
-                observer=progress.observe,
-            )
-        if item.is_incoming:
-            transferred = await self._fetch(item, run.directory / item.to, progress)
-        elif has_scheme(item.source):
-            async with self._get_transfer(item.source).open(item.source) as source:
-                known = replace(source, sha256=item.sha256)
-                transferred = await self._get_writer(item.to).store(progress.observe_single_file(known), item.to)
-        else:
-            transferred = await self._get_transfer(item.to).deliver(
-                run.directory / item.source, item.to, observer=progress.observe_single_file
-            )
-        return [transferred]
-
-    async def _fetch(self, item: StageItemSpec, to: Path, progress: StageProgressTracker) -> TransferredFile:
-        transfer = self._get_transfer(item.source)
-        if self._input_cache is None or item.sha256 is None or item.source.startswith("file:"):
-            return await transfer.fetch(item.source, to, sha256=item.sha256, observer=progress.observe_single_file)
-        return await self._input_cache.fetch(
-            transfer, item.source, to, sha256=item.sha256, observer=progress.observe_single_file
-        )
-
-    def _get_transfer(self, url: str) -> Transfer:
-        scheme = url.partition(":")[0]
-        transfer = self._transfers.get(scheme)
-        if transfer is None:
-            known = ", ".join(f"{name}:" for name in sorted(self._transfers))
-            raise TaskFailedError(FailureCause.REJECTED, f"this worker supports the URL schemes {known}, not {scheme}:")
-        return transfer
-
-    def _get_writer(self, url: str) -> FileWriter:
-        backend = self._get_transfer(url)
-        if not isinstance(backend, FileWriter):
-            raise TaskFailedError(
-                FailureCause.REJECTED, f"cannot stage to {_redact_location(url)}: its URL scheme is read-only"
-            )
-        return backend
-
-    def _get_directory_store(self, location: str, run: RunFileStore) -> DirectoryStore:
-        """Return the store for a location. Raises `TaskFailedError` if its scheme does not support directories."""
-        backend = self._get_transfer(location) if has_scheme(location) else run
-        if not isinstance(backend, DirectoryStore):
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"cannot stage {_redact_location(location)}: its URL scheme only supports single files",
-            )
-        return backend
+        async with reader.open(item.source) as source:
+            expected = replace(source, sha256=item.sha256 or source.sha256)
+            return await writer.store(progress.observe_single_file(expected), item.to)
 
 
-def _read_items_page(spec: ReadItemsSpec, run: RunFileStore) -> Json:
+async def _copy_directory(copy: _Copy, run: RunDirectory, progress: StageProgressTracker) -> Sequence[TransferredFile]:
+    item, reader, writer = copy
+    assert isinstance(reader, DirectoryTransfer)
+    assert isinstance(writer, DirectoryTransfer)
+    return await transfer_directory(
+        reader,
+        item.source,
+        writer,
+        item.to,
+        owner=str(run.directory),
+        expect=progress.expect,
+        observer=progress.observe,
+    )
+
+
+def _read_items_page(spec: ReadItemsSpec, run: RunDirectory) -> Json:
     """Read one page of the file that lists the items of a map."""
     try:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
@@ -244,14 +227,9 @@ def _read_items_page(spec: ReadItemsSpec, run: RunFileStore) -> Json:
         raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error}") from error
 
 
-def _redact_location(location: str) -> str:
-    """Format a location for messages. The query of an HTTP URL is omitted, because it may contain a signature."""
-    return location.partition("?")[0] if location.startswith("http") else location
-
-
-def _format_summary(item: StageItemSpec, arrived: Sequence[TransferredFile]) -> str:
-    size = format_size(sum(file.size_bytes for file in arrived))
-    return f"{len(arrived):,} files, {size}" if item.is_directory else f"{size}, sha256 {arrived[0].sha256}"
+def _redact(location: str, transfer: Transfer) -> str:
+    """Format a location for messages. The query of a remote URL is omitted, because it may contain a signature."""
+    return location.partition("?")[0] if transfer.is_remote else location
 
 
 def _check_distinct(items: Sequence[StageItemSpec], destinations: Sequence[str]) -> None:
@@ -263,21 +241,21 @@ def _check_distinct(items: Sequence[StageItemSpec], destinations: Sequence[str])
 
 
 def _check_nothing_overwritten(
-    items: Sequence[StageItemSpec], destinations: Sequence[str], arrived: Sequence[Sequence[TransferredFile]]
+    items: Sequence[StageItemSpec], destinations: Sequence[str], transferred: Sequence[Sequence[TransferredFile]]
 ) -> None:
     """Fail if different files got the same path. That is known only after directories and wildcards are expanded."""
     checksums: dict[str, str] = {}
-    for item, destination, files in zip(items, destinations, arrived, strict=True):
+    for item, destination, files in zip(items, destinations, transferred, strict=True):
         for file in files:
             path = f"{destination}/{file.path}" if item.is_directory else destination
             if checksums.setdefault(path, file.sha256) != file.sha256:
                 raise _build_collision_error(join_location(item.to, file.path) if item.is_directory else item.to)
 
 
-def _incoming_paths(items: Sequence[StageItemSpec], arrived: Sequence[Sequence[TransferredFile]]) -> list[str]:
+def _list_incoming_paths(items: Sequence[StageItemSpec], transferred: Sequence[Sequence[TransferredFile]]) -> list[str]:
     paths = (
         normalize_path(f"{item.to}{file.path}" if item.is_directory else item.to)
-        for item, files in zip(items, arrived, strict=True)
+        for item, files in zip(items, transferred, strict=True)
         if item.is_incoming
         for file in files
     )
@@ -295,13 +273,13 @@ def _describe_file(item: StageItemSpec, file: TransferredFile) -> Json:
     return {"path" if item.is_incoming else "url": location, "size_bytes": file.size_bytes, "sha256": file.sha256}
 
 
-def _build_output(arrived: Sequence[Json], directory: Path) -> Json:
+def _build_output(transferred: Sequence[Json], directory: Path) -> Json:
     """Return the task's output. If the list of files is too long, it is truncated and the rest is only counted."""
     files: list[Json] = []
     remaining_bytes = MAX_OUTPUT_BYTES - 8192
-    for file in arrived:
+    for file in transferred:
         remaining_bytes -= len(json.dumps(file)) + 2
         if remaining_bytes < 0:
-            return {"files": files, "omitted": len(arrived) - len(files), "directory": str(directory)}
+            return {"files": files, "omitted": len(transferred) - len(files), "directory": str(directory)}
         files.append(file)
     return {"files": files, "directory": str(directory)}

@@ -20,7 +20,6 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -28,10 +27,10 @@ from warrener.fs.cache import LOW_WATERMARK, evict_files
 from warrener.fs.safe_io import close_on_fork, open_directory, open_for_append
 from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.base import SourceFile, Transfer, TransferObserver, TransferredFile, pass_through
-from warrener.transfers.local import compute_sha256, confine_to_run_dir, open_local_source
+from warrener.transfers.base import SourceFile, Transfer, TransferObserver, TransferredFile
 from warrener.transfers.paths import ConfinedPath
 from warrener.transfers.receiver import receive_file
+from warrener_services.data_staging.transfers.file import compute_sha256, open_local_source
 
 _LOCK_POLL_INTERVAL_S: Final = 0.5
 """How often a waiting transfer checks whether the other one has finished."""
@@ -41,13 +40,13 @@ class InputCache:
     """The input cache of a site, limited to `max_bytes`."""
 
     def __init__(self, site: SiteLayout, max_bytes: int) -> None:
-        self._directory, self._runs, self._max_bytes = site.input_cache_dir, site.runs_dir, max_bytes
+        self._directory, self._max_bytes = site.input_cache_dir, max_bytes
 
     async def fetch(
-        self, transfer: Transfer, source: str, destination: Path, *, sha256: str, observer: TransferObserver
+        self, transfer: Transfer, source: str, to: ConfinedPath, *, sha256: str, observer: TransferObserver
     ) -> TransferredFile:
         """Copy a file into a run directory from the cache, or else from its source, adding it to the cache."""
-        to, cached = confine_to_run_dir(self._runs, destination), ConfinedPath(self._directory, (sha256,))
+        cached = ConfinedPath(self._directory, (sha256,))
         async with transfer.open(source) as file:
             result = await _copy_from_cache(cached, file, to, observer)
         if result is not None:
@@ -60,7 +59,7 @@ class InputCache:
             if not await run_in_thread(self._free_space_for, file):
                 return await receive_file(incoming, to)
             await receive_file(incoming, cached)
-            if result := await _copy_from_cache(cached, file, to, pass_through):
+            if result := await _copy_from_cache(cached, file, to, lambda source: source):
                 return result
         raise TaskFailedError(
             FailureCause.STAGE,

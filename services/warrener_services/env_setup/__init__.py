@@ -1,1 +1,1 @@
-"""The `env_setup` service: a worker that builds Python environments for jobs."""
+"""The `env_setup` service: a worker that builds software environments for jobs."""

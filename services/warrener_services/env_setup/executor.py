@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import time
 
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.config.settings import SiteSettings
+from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
-from warrener.environments.base import EnvironmentBuilder
+from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.worker.executor import Assignment
 from warrener.worker.host.site_inventory import register_environment
+from warrener.worker.startup import get_site
 from warrener.workflow.spec.kinds import EnvSpec
+from warrener_services.env_setup.store import EnvironmentStore
 
 
 class EnvExecutor:
@@ -20,28 +23,33 @@ class EnvExecutor:
 
     kind = TaskKind.ENV
 
-    def __init__(self, environments: Mapping[str, EnvironmentBuilder]) -> None:
-        self._environments = environments
+    def __init__(self, settings: SiteSettings) -> None:
+        self._settings = settings
+        self._store = EnvironmentStore(get_site(settings).environments_dir)
+        self._builders: dict[str, EnvironmentBuilder] = {}
 
     async def execute(self, assignment: Assignment) -> Json:
-        spec = assignment.parse_spec(EnvSpec)
-        manager = spec.manager
-        environment = self._environments.get(manager)
-        if environment is None:
-            known = ", ".join(sorted(self._environments))
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"this worker does not support the environment manager {manager!r}; supported: {known}",
-            )
-        built = await environment.build(spec, log=assignment.log, run=assignment.dispatch.run)
+        spec, started_s = assignment.parse_spec(EnvSpec), time.monotonic()
+        request = EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python)
+        built = await self._store.get_or_build(
+            self._get_builder(spec.manager), request, log=assignment.log, run=assignment.dispatch.run
+        )
         (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
         await asyncio.to_thread(register_environment, assignment.site, key, built.path)
-        how = "reused" if built.reused else f"built in {built.duration_s:.1f} s:"
+        how = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
         assignment.log("stdout", f"{how} {built.path}\n")
         return {
             "path": str(built.path),
-            "python": str(built.python),
-            "site_packages": str(built.site_packages),
+            "python": built.python and str(built.python),
+            "site_packages": built.site_packages and str(built.site_packages),
             "digest": built.digest,
             "reused": built.reused,
         }
+
+    def _get_builder(self, manager: str) -> EnvironmentBuilder:
+        if manager not in self._builders:
+            try:
+                self._builders[manager] = ENVIRONMENT_BUILDERS.load(manager).from_settings(self._settings)
+            except InvalidRequestError as error:
+                raise TaskFailedError(FailureCause.REJECTED, str(error)) from error
+        return self._builders[manager]

@@ -43,8 +43,7 @@ from warrener.runtime.crash_points import crash_point
 from warrener.targets.base import DiskFullError, RemoteFileStore, Target
 from warrener.targets.provider import CrossSiteStager
 from warrener.transfers.base import SourceFile
-from warrener.transfers.local import confine_to_run_dir
-from warrener.transfers.paths import open_source
+from warrener.transfers.paths import confine_to_run_dir, open_source
 from warrener.transfers.receiver import receive_file
 from warrener.workflow.spec.kinds import JobSpec
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher

@@ -22,6 +22,7 @@ from warrener.messages.signing import read_keys
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.service import run_service
 from warrener.runtime.watchdog import monitor_service
+from warrener.scheduling.placement.strategies import get_placement_strategy
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
 from warrener_services.scheduler.loop.retention import RetentionPolicy
@@ -33,6 +34,7 @@ log = structlog.get_logger(__name__)
 async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run the scheduler until it is cancelled."""
     name = settings.worker or f"scheduler-{settings.host}"
+    get_placement_strategy(settings.placement_strategy)  # This reports a missing plug-in at startup.
     keys = read_keys(settings.keys_dir)
     async with (
         open_store(settings.store_url) as store,
@@ -60,6 +62,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             name,
             settings.shard_lease,
             settings.site_lost_after,
+            placement_strategy=settings.placement_strategy,
         )
         archive = ArchiveWriter(settings.archive_dir, name)
         await SchedulerService(

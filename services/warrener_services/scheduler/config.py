@@ -12,6 +12,7 @@ from warrener.core.ids import get_creation_key
 from warrener.db.base import RestorePoint
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.signing import SchedulerKeys
+from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 from warrener_services.scheduler.state.workers.registry import DEFAULT_MAX_WORKERS
 
 _ATTEMPTS_PER_RESTORE = 100
@@ -38,6 +39,7 @@ class SchedulerConfig:
     shard_lease: timedelta = timedelta(seconds=6)
     site_lost_after: timedelta = timedelta(minutes=15)
     cpu_clock: CpuClock = get_thread_cpu_s
+    placement_strategy: str = DEFAULT_PLACEMENT_STRATEGY
 
     def copy_for_subprocess(self) -> SchedulerConfig:
         """Return a picklable copy for the planning subprocess, without the keys, because that process signs nothing."""

@@ -62,7 +62,7 @@ def test_explicit_argument_overrides_environment(monkeypatch: pytest.MonkeyPatch
         ("WORKER", "Bad_Name"),
         ("SITE", "-x"),
         ("LEASE", "soon"),
-        ("ENV_BUILDER", "conda"),
+        ("VENV_INSTALLER", "conda"),
         ("STATE", ""),
         ("TARGET_URL", "hpc:/scratch"),
         ("TARGET_URL", "ssh://ada:password@hpc/scratch"),

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.transfers import open_transfers
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
@@ -14,7 +15,6 @@ from warrener.fs.work_directory import remove_stale_outputs
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.registry import open_transfers
 
 RUN = RunId("0123456789abcdef")
 
@@ -41,12 +41,11 @@ class Staging:
             run=RUN, n=n, attempt=attempt, iteration=iteration, task_name="get", workflow="w", task_kind=TaskKind.STAGE,
             body={"items": [{"from": f"file:{self._source}/", "to": "in/"}]},
         )  # fmt: skip
-        transfers = open_transfers(self.site, roots=[self._source])
+        transfers = open_transfers(self.site, stage_roots=[self._source])
         await StageExecutor(transfers).execute(
             Assignment(dispatch, self.site, "", InstanceId("b"), None, lambda *_: None)
         )
-        for transfer in set(transfers.values()):
-            await transfer.close()
+        await transfers.close()
 
 
 @pytest.fixture

@@ -14,6 +14,7 @@ import warrener.environments
 import warrener.membership.serf
 import warrener.targets
 import warrener_plugins.autoscaler.drivers
+import warrener_services.env_setup.builders
 import warrener_services.job_submission
 
 OPENING = {"open", "fdopen", "read_text", "read_bytes", "write_text", "write_bytes", "touch", "mkstemp", "copyfile"}
@@ -47,6 +48,8 @@ PACKAGES = (
     warrener.membership.serf,
     warrener.targets,
     warrener_plugins.autoscaler.drivers,
+    warrener_services.env_setup,
+    warrener_services.env_setup.builders,
     warrener_services.job_submission,
 )
 MODULES = [path for package in PACKAGES for path in sorted(Path(package.__file__).parent.glob("*.py"))]

@@ -18,17 +18,17 @@ from warrener.transfers.directories import (
 
 TREE = {
     "": [
-        DirectoryEntry("2026-01", "folder", 0, 0),
-        DirectoryEntry("2026-02", "folder", 0, 0),
-        DirectoryEntry("2025-12", "folder", 0, 0),
+        DirectoryEntry("2026-01", "directory", 0, 0),
+        DirectoryEntry("2026-02", "directory", 0, 0),
+        DirectoryEntry("2025-12", "directory", 0, 0),
         DirectoryEntry("notes*.txt", "file", 7, 0),
         DirectoryEntry(".hidden", "file", 1, 0),
-        DirectoryEntry(".0123456789abcdef.part", "folder", 1, 0),
+        DirectoryEntry(".0123456789abcdef.part", "directory", 1, 0),
     ],
     "2026-01/": [
         DirectoryEntry("a.csv", "file", 1, 0),
         DirectoryEntry("b.txt", "file", 2, 0),
-        DirectoryEntry("raw", "folder", 0, 0),
+        DirectoryEntry("raw", "directory", 0, 0),
     ],
     "2026-01/raw/": [DirectoryEntry("r.csv", "file", 3, 0)],
     "2026-02/": [DirectoryEntry("a.csv", "file", 4, 0)],
@@ -73,7 +73,7 @@ async def test_percent_encoded_star_is_literal() -> None:
     ("seen", "text"),
     [
         (DirectoryEntry("a/../../b", "file", 1, 0), "points outside the directory"),
-        (DirectoryEntry("..", "folder", 1, 0), "points outside the directory"),
+        (DirectoryEntry("..", "directory", 1, 0), "points outside the directory"),
         (DirectoryEntry("", "file", 1, 0), "points outside the directory"),
         (DirectoryEntry("a\nb", "file", 1, 0), r"'a\\nb', which is not plain text"),
         (DirectoryEntry("a\x1b[2J", "file", 1, 0), "not plain text"),
@@ -99,7 +99,7 @@ async def test_listing_stops_at_limits_on_entries_and_depth() -> None:
         return [DirectoryEntry("x" * 1_000_000, "file", 1, 0)] * 20
 
     async def deep(_path: str, _most: int) -> Sequence[DirectoryEntry]:
-        return [DirectoryEntry("d", "folder", 0, 0)]
+        return [DirectoryEntry("d", "directory", 0, 0)]
 
     for endless, text in (
         (many, f"more than {MAX_ENTRIES:,} entries"),

@@ -3,5 +3,7 @@
 - `resources.py`: amounts of slots, CPUs, memory and GPUs, and the cache keys of environments and staged files.
 - `costs.py`: candidates, nodes, and the cost of running a candidate on a node.
 - `capacity.py`: greedy placement, and reservations with backfilling for large tasks.
-- `min_cost_flow.py`: joint placement of many tasks, which is used if it beats the greedy result.
+- `strategies.py`: the plug-in interface for strategies that improve the greedy placement of many tasks.
 """
+
+DEFAULT_PLACEMENT_STRATEGY = "mincost"

@@ -11,23 +11,25 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import timedelta
 from typing import Annotated, Any, Literal, NamedTuple, Self
 
-from pydantic import (
-    AfterValidator,
-    BaseModel,
-    Field,
-    ValidationError,
-    model_validator,
-)
+from pydantic import AfterValidator, BaseModel, Field, ValidationError, model_validator
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.kinds import TaskKind
 from warrener.core.shorthands import OneOrMany, ParsedAs, ShortForm, ShortFormModel, accept_boolean, ensure_list
 from warrener.core.timezones import SECOND, get_timezone
-from warrener.core.validation import JsonPath, Problem, convert_validation_error, describe_value, format_name
+from warrener.core.validation import (
+    JsonPath,
+    Problem,
+    convert_validation_error,
+    describe_value,
+    format_name,
+    has_scheme,
+)
 from warrener.messages.base import NameText
 from warrener.scheduling.partitions import RequiredQuality, validate_partition_path, validate_topic_name
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, parse_window
+from warrener.transfers.base import load_transfer_class
 from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import Template, compile_expression, compile_template
@@ -197,9 +199,11 @@ class FileSensorSpec(_SensorSpec):
     """A marker file that signals that it is complete."""
 
     @model_validator(mode="after")
-    def _reject_wildcard(self) -> Self:
+    def _validate_location(self) -> Self:
         if "*" in self.file and TEMPLATE_OPEN not in self.file:
             raise ValueError("a sensor does not support *; specify one file, or its directory with stable: or done:")
+        if has_scheme(self.file) and TEMPLATE_OPEN not in self.file:
+            load_transfer_class(self.file).validate_url(self.file)
         return self
 
 

@@ -38,9 +38,12 @@ from warrener.core.shorthands import ParsedAs
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_queues import is_target_name
 from warrener.core.validation import format_name, has_scheme, suggest_name
+from warrener.environments.base import ENVIRONMENT_BUILDERS
 from warrener.messages.base import DigestText
+from warrener.plugins import PluginError
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
+from warrener.transfers.base import DirectoryTransfer, WritableTransfer, load_transfer_class
 from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
 
@@ -215,20 +218,6 @@ _MAX_GLOB_PATTERNS = 20
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
 
-STAGE_SCHEMES = {"file": True, "http": False, "https": False, "sftp": True, "scp": True}
-"""The URL schemes that `stage` supports, each with whether it can also be a destination."""
-
-_REQUIREMENT_PATTERN = re.compile(
-    r"""
-    [A-Za-z0-9][A-Za-z0-9._-]*+(?<![._-]) (?:\s*+\[[\w.,\s-]*+\])?      # a name, and its extras
-    (?:\s*+@\s*+\S.*+
-      | \s*+\(? (?:\s*+(?:[<>=!~]=|===|[<>])\s*+[\w.*+!-]++\s*+,?)* \)?  # a URL, or versions
-    ) \s*+(?:;.++)?                                                   # where it is wanted
-    """,
-    re.VERBOSE | re.ASCII,
-)
-_PIP_OPTION_PATTERN = re.compile(r"[\x00-\x08\n-\x1f\x85\u2028\u2029]|\s-|\\\Z")
-"""Matches what pip could read as an option in a requirements file: a new line, a dash or a line continuation."""
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
@@ -275,13 +264,18 @@ CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]
 """The name of a switch case. It may contain letters, digits, `_` and `-`."""
 
 
+def _validate_manager(name: str) -> str:
+    try:
+        ENVIRONMENT_BUILDERS.load(name)
+    except PluginError as error:
+        raise ValueError(str(error)) from error
+    return name
+
+
 def _validate_requirement(value: str, info: ValidationInfo) -> str:
-    if _is_unrendered(info, value):
+    if _is_unrendered(info, value) or "manager" not in info.data:  # An invalid manager has its own error.
         return value
-    if not value.strip() or value.strip().startswith("-") or _PIP_OPTION_PATTERN.search(value.strip()):
-        raise ValueError(f"{value[:80]!r} is not a requirement such as numpy==2.1.3; options do not belong here")
-    if not _REQUIREMENT_PATTERN.fullmatch(value.strip()):
-        raise ValueError(f"{value[:80]!r} is not a requirement such as numpy==2.1.3")
+    ENVIRONMENT_BUILDERS.load(info.data["manager"]).validate_requirement(value.strip())
     return value.strip()
 
 
@@ -297,8 +291,10 @@ def _validate_python_version(value: str, info: ValidationInfo) -> str:
 class EnvSpec(KindSpec):
     """An environment to build or reuse, defined by a list of packages or by a lock file."""
 
-    manager: Literal["venv"] = "venv"
-    """The environment manager."""
+    manager: Annotated[str, StringConstraints(max_length=64), AfterValidator(_validate_manager)] = Field(
+        default="venv", json_schema_extra=lambda schema: schema.update(enum=[*ENVIRONMENT_BUILDERS.list_names()])
+    )
+    """The environment builder. Plug-ins can add others."""
     requirements: tuple[Annotated[str, AfterValidator(_validate_requirement)], ...] = Field(
         default=(), max_length=10_000
     )
@@ -359,28 +355,26 @@ class StageItemSpec(KindSpec):
         return self
 
     def _validate_directory(self) -> None:
-        """Raise `ValueError` unless `from` refers to multiple files and its scheme supports that."""
-        if self.source.startswith(("http:", "https:")) or not (self.source.endswith("/") or "*" in self.source):
+        """Raise `ValueError` unless `from` refers to multiple files and the transfers support that."""
+        if not (self.source.endswith("/") or "*" in self.source):
             raise ValueError(f"{self.to[:80]!r} is a directory; add the file name")
-        if self.source.startswith("scp:") or self.to.startswith("scp:"):
-            raise ValueError("scp: can stage only single files; list each file, or use sftp: for a directory")
+        for url in filter(has_scheme, (self.source, self.to)):
+            if not issubclass(load_transfer_class(url), DirectoryTransfer):
+                raise ValueError(  # noqa: TRY004 - pydantic reports only ValueError
+                    f"{url.partition(':')[0]}: can stage only single files; "
+                    "list each file with its name, or use a scheme such as sftp: for a directory"
+                )
         if self.sha256:
             raise ValueError("sha256 applies to a single file; remove it for a directory")
 
 
-def _validate_url(location: str, *, is_source: bool) -> None:
-    scheme = location.partition(":")[0]
-    if scheme not in STAGE_SCHEMES:
-        hint = "; use sftp:, which the same servers support" if scheme in ("ssh", "rsync") else ""
+def _validate_url(url: str, *, is_source: bool) -> None:
+    transfer = load_transfer_class(url)
+    if not is_source and not issubclass(transfer, WritableTransfer):
         raise ValueError(
-            f"staging supports {', '.join(f'{known}:' for known in STAGE_SCHEMES)}, not {scheme[:40]}:{hint}"
+            f"{url.partition(':')[0]}: supports only downloads; upload with a scheme such as file: or sftp:"
         )
-    if not is_source and not STAGE_SCHEMES[scheme]:
-        writable = " or ".join(f"{known}:" for known, writes in STAGE_SCHEMES.items() if writes)
-        raise ValueError(f"{scheme}: supports only downloads; upload with {writable}")
-    host = location.removeprefix("file://").partition("/")[0] if location.startswith("file://") else ""
-    if host not in ("", "localhost") and TEMPLATE_OPEN not in host:
-        raise ValueError(f"{location[:80]} refers to the host {host[:40]!r}; write file:{host[:40]}/… or file:/path")
+    transfer.validate_url(url)
 
 
 class StageSpec(KindSpec):
@@ -400,8 +394,8 @@ class BuiltEnvironment(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
     path: str
-    python: str
-    site_packages: str
+    python: str | None = None
+    site_packages: str | None = None
     digest: str
 
 

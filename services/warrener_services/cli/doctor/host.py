@@ -243,13 +243,13 @@ def _evaluate_secrets(directory: Path) -> Iterator[Finding]:
 def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
     path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     uv = shutil.which("uv", path=path)
-    if uv is None and settings.env_builder == "uv":
+    if uv is None and settings.venv_installer == "uv":
         yield fault(
             "programs",
-            "WARRENER_ENV_BUILDER is uv, but uv is not installed",
+            "WARRENER_VENV_INSTALLER is uv, but uv is not installed",
             "install uv, or change the setting to auto",
         )
-    elif uv is None and settings.env_builder == "auto":
+    elif uv is None and settings.venv_installer == "auto":
         yield warning(
             "programs", "uv is not installed, so environments are built with pip, which is slower", "install uv"
         )

@@ -1,51 +1,38 @@
-"""Creates the transfers of a worker."""
+"""Creates the transfers of a worker from the installed plug-ins."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from pathlib import Path
+from contextlib import AsyncExitStack
 
-from warrener.fs.site import SiteLayout
+from warrener.config.settings import SiteSettings
+from warrener.core.closeable import AsyncCloseable
+from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.ssh.connections import SshConnectionPool
-from warrener.transfers.base import Transfer
+from warrener.transfers.base import TRANSFERS, Transfer, TransferContext
 
 
-def open_transfers(
-    site: SiteLayout,
-    *,
-    roots: Sequence[Path] = (),
-    closed: Sequence[Path] = (),
-    hosts: Sequence[str] = (),
-    sftp: Sequence[str] = (),
-    direct: Sequence[str] = (),
-    ssh: SshConnectionPool | None = None,
-) -> Mapping[str, Transfer]:
-    """Return the transfers that this worker supports, keyed by URL scheme.
+class TransferRegistry(AsyncCloseable):
+    """The transfers of one worker. Each is created on first use, so that a broken plug-in affects only its scheme."""
 
-    Args:
-        site: The worker's site.
-        roots: The local directories that staging may use (`WARRENER_STAGE_ROOTS`).
-        closed: Directories that staging must never access, even if they are inside a root.
-        hosts: The HTTP hosts that may have private addresses (`WARRENER_STAGE_HOSTS`).
-        sftp: The directories on SSH hosts that staging may use (`WARRENER_STAGE_SFTP`).
-        direct: The configuration of direct copies between SSH hosts (`WARRENER_STAGE_DIRECT`).
-        ssh: The worker's SSH connections. They are closed together with the transfers.
+    def __init__(self, settings: SiteSettings) -> None:
+        self.context = TransferContext(settings, SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file))
+        self._transfers: dict[str, Transfer] = {}
 
-    Raises:
-        InvalidSettingsError: If a root is not allowed.
-    """
-    # Imported lazily, because job workers also use this package and start faster without the network clients.
-    from warrener.transfers.http import HttpTransfer
-    from warrener.transfers.local import FileTransfer
-    from warrener.transfers.paths import StagingRoots
-    from warrener_services.data_staging.transfers.scp import ScpTransfer
-    from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
+    def load(self, scheme: str) -> Transfer:
+        """Return the transfer for a scheme. Raises `InvalidRequestError` if it is missing, broken or misconfigured."""
+        if scheme not in self._transfers:
+            self._transfers[scheme] = TRANSFERS.load(scheme).from_context(self.context)
+        return self._transfers[scheme]
 
-    ssh = ssh or SshConnectionPool(Path("/nonexistent"))
-    transfers: tuple[Transfer, ...] = (
-        FileTransfer(site, StagingRoots.from_settings(roots, closed)),
-        HttpTransfer(site, hosts),
-        SftpTransfer(site, sftp, ssh, direct),
-        ScpTransfer(site, sftp, ssh),
-    )  # fmt: skip
-    return {scheme: transfer for transfer in transfers for scheme in transfer.schemes}
+    def get_for_url(self, url: str) -> Transfer:
+        """Return the transfer for a task's URL. Raises `TaskFailedError` if this worker cannot provide it."""
+        try:
+            return self.load(url.partition(":")[0])
+        except InvalidRequestError as error:
+            raise TaskFailedError(FailureCause.REJECTED, str(error)) from error
+
+    async def close(self) -> None:
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self.context.ssh.close)
+            while self._transfers:
+                stack.push_async_callback(self._transfers.popitem()[1].close)

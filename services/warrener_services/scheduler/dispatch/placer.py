@@ -1,8 +1,8 @@
 """Chooses workers for the tasks of one dispatch pass.
 
 A task that any worker can run goes to the shared broker queue. That is the cheapest option, and a dead worker cannot
-delay it. Other tasks are assigned greedily to specific workers, in scheduling order. Afterwards a minimum-cost flow may
-find a cheaper assignment for the same tasks.
+delay it. Other tasks are assigned greedily to specific workers, in scheduling order. Afterwards the placement strategy
+may find a cheaper assignment for the same tasks.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.scheduling.placement.capacity import FreeCapacity, PlacementCostTable, get_locality_wait_s
 from warrener.scheduling.placement.costs import PlacementCandidate
-from warrener.scheduling.placement.min_cost_flow import GroupAssignment, TaskGroup, build_placement, improve_placement
 from warrener.scheduling.placement.resources import NO_RESOURCES, ONE_SLOT, get_cache_keys
+from warrener.scheduling.placement.strategies import GroupAssignment, TaskGroup, build_placement, get_placement_strategy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.dispatch import reservations
 from warrener_services.scheduler.dispatch.budget import DispatchBudget
@@ -47,9 +47,7 @@ Hosts are uneven if their load per core differs by `_MIN_LOAD_SPREAD`, or their 
 """
 _MIN_LOAD_SPREAD, _MIN_SPEED_RATIO = 0.5, 1.25
 _UNPLACED_COST_MS, _BLOCKED_COST_MS = 10**12, 10**6
-"""The flow's penalties for leaving a dispatched task unplaced, and for leaving no capacity for a blocked task."""
-_MAX_ARCS = 50_000
-"""The maximum size of the flow network. A larger one would delay the tick by more than about 100 ms."""
+"""The penalties for leaving a dispatched task unplaced, and for leaving no capacity for a blocked task."""
 _STARVATION_TIME = timedelta(seconds=2)
 """How long a single-slot task waits for workers that other schedulers keep full before it gets a reservation."""
 
@@ -226,18 +224,14 @@ class TaskPlacer:
             ],
             "greedy",
         )
-        if not rows or len(groups) < 2 or len(cost_table.nodes) < 2 or _count_arcs(groups, cost_table) > _MAX_ARCS:  # noqa: PLR2004
+        if not rows or len(groups) < 2 or len(cost_table.nodes) < 2:  # noqa: PLR2004
             return
         numbers = {candidate: k for k, candidate in enumerate(rows)}
-        best = improve_placement(
-            groups,
-            cost_table,
-            build_placement(
-                groups, [GroupAssignment(numbers[candidate], n, 1, ms) for candidate, n, ms in greedy], "greedy"
-            ),
-        )
+        assignments = [GroupAssignment(numbers[candidate], n, 1, ms) for candidate, n, ms in greedy]
+        initial = build_placement(groups, assignments, "greedy")
+        best = get_placement_strategy(self._tick.config.placement_strategy).improve(groups, cost_table, initial)
         moves = [(groups[k].candidate, n) for k, n, tasks, _ in best.assignments if k < len(rows) for _ in range(tasks)]
-        if best.method != "greedy" and len(moves) == len(greedy):
+        if best.cost_ms < initial.cost_ms and len(moves) == len(greedy):
             load.placement_method = best.method
             for candidate, n in moves:
                 self._tick.update_task(rows[candidate].pop(), worker=cost_table.nodes[n].worker)
@@ -379,8 +373,3 @@ def get_dispatch_due_time(tick: Tick, *, is_shared: bool) -> datetime:
     return tick.now + (
         tick.config.dispatch_timeout if is_shared else min(tick.config.dispatch_timeout, HEARTBEAT_OVERDUE_AFTER)
     )
-
-
-def _count_arcs(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) -> int:
-    needs = {group.candidate.need for group in groups}
-    return sum(len(cost_table.get_costs(group.candidate)) for group in groups) + 2 * len(needs) * len(cost_table.nodes)

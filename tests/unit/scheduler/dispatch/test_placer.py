@@ -16,6 +16,8 @@ from warrener.core.kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.scheduling.alerts import AlertKind
+from warrener.scheduling.placement.strategies import GreedyStrategy
+from warrener_services.scheduler.dispatch import placer
 
 
 def workers(cluster: ClusterHarness, run: RunId) -> Counter[str]:
@@ -105,6 +107,16 @@ def test_min_cost_flow_leaves_scarce_workers_to_tasks_that_require_them(cluster:
     cluster.run_for(2)
     assert len(cluster.running) == 8
     assert cluster.first_scheduler.engine.state.queue_loads["job"].placement_method
+
+
+def test_greedy_strategy_does_not_reassign_tasks(cluster: ClusterHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    requested = []
+    monkeypatch.setattr(placer, "get_placement_strategy", lambda name: requested.append(name) or GreedyStrategy())
+    tasks = {f"g{n}": sleep_job(99, requires="gpu.count > 0") for n in range(4)}
+    cluster.submit({**sleep_jobs(4, 99, priority=9, prefer="rack == 'b'"), **tasks})
+    cluster.run_for(2)
+    assert set(requested) == {"mincost"}
+    assert len(cluster.running) < 8
 
 
 def test_task_waits_limited_time_for_preferred_worker(cluster: ClusterHarness) -> None:

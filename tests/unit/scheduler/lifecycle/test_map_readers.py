@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
+from tests.support.transfers import open_transfers
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.kinds import TaskKind
@@ -56,7 +57,9 @@ class MapReaderRun:
         grant = self.harness.grant(self.stager, dispatch)
         assignment = Assignment(dispatch, self.site, grant.token, self.stager.instance_id, None, discard_log)
         try:
-            return self.stager.report(grant, output=asyncio.run(StageExecutor({}).execute(assignment)))
+            return self.stager.report(
+                grant, output=asyncio.run(StageExecutor(open_transfers(assignment.site)).execute(assignment))
+            )
         except TaskFailedError as error:
             return self.stager.report(grant, AttemptOutcome.FAILED, cause=error.cause, message=str(error))
 

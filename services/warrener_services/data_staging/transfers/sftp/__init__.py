@@ -1,1 +1,1 @@
-"""Transfers of files and directories over SFTP, including direct copies between SSH hosts."""
+"""Transfers of files and directories over SFTP."""

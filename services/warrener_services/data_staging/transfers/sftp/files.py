@@ -19,12 +19,10 @@ import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, describe_error
 from warrener.fs.threads import run_in_thread
-from warrener.ssh.connections import SshConnectionPool, SshHost
-from warrener.ssh.script_session import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES
+from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool, SshHost
 from warrener.transfers.base import RETRY_DELAYS_S, SourceFile, TransferredFile
 from warrener.transfers.receiver import CHUNK_BYTES, MIN_RESUMABLE_BYTES, verify_transfer
-from warrener_services.data_staging.transfers.sftp.direct_copy import DirectCopier
-from warrener_services.data_staging.transfers.sftp.locations import SftpLocation
+from warrener.transfers.ssh import DirectCopier, SshLocation
 
 if TYPE_CHECKING:
     import asyncssh
@@ -220,20 +218,20 @@ def is_resumable(source: SourceFile) -> bool:
 class SftpUpload:
     """Uploads one file to a path on an SSH host. If a large upload is interrupted, the partial file is kept.
 
-    `hidden` means that the file is in a staging directory, which is synced as a whole later.
+    `staged` means that the file is in a staging directory, which is synced as a whole later.
     """
 
     def __init__(
         self,
         hosts: SshConnectionPool,
-        direct: DirectCopier,
+        direct: DirectCopier | None,
         host: SshHost,
         source: SourceFile,
         path: str,
         *,
-        hidden: bool,
+        staged: bool,
     ) -> None:
-        self._hosts, self._host, self._source, self._path, self._is_hidden = hosts, host, source, path, hidden
+        self._hosts, self._host, self._source, self._path, self._is_staged = hosts, host, source, path, staged
         self._direct = direct
 
     async def run(self, location: str) -> TransferredFile:
@@ -248,7 +246,7 @@ class SftpUpload:
                 or await self._upload_through_worker()
             )
             verify_transfer(source, location, size_bytes, digest)
-            await self._check_size(size_bytes, location)
+            await self._finish(size_bytes, location)
         except BaseException as error:
             if not is_resumable(source) or isinstance(error, TaskFailedError | asyncssh.SFTPFailure):
                 await self._remove()
@@ -268,7 +266,7 @@ class SftpUpload:
                 if at > start:
                     new = chunk[start - at :]
                     await file.write(at - len(new), new)
-            if not (self._is_hidden and at):
+            if not (self._is_staged and at):
                 await file.sync()
         except BaseException:
             with suppress(UnavailableError):
@@ -324,12 +322,10 @@ class SftpUpload:
     async def _try_direct_copy(self) -> tuple[int, str] | None:
         """Copy a large file directly from its source host. Returns `None` if that is not allowed or fails."""
         source, size_bytes = self._source, self._source.size_bytes or 0
-        if source.remote_location is None or not is_resumable(source):
+        if self._direct is None or source.remote_location is None or not is_resumable(source):
             return None
-        old, new = (
-            SftpLocation(*source.remote_location[0], source.remote_location[1]),
-            SftpLocation(*self._host, self._path),
-        )
+        host, path = source.remote_location
+        old, new = SshLocation(*host, path), SshLocation(*self._host, self._path)
         if not self._direct.can_copy(old, new):
             return None
         if await self._get_resume_offset():
@@ -349,11 +345,12 @@ class SftpUpload:
         )
         return None
 
-    async def _check_size(self, size_bytes: int, location: str) -> None:
+    async def _finish(self, size_bytes: int, location: str) -> None:
+        """Set the permissions and the modification time of the uploaded file, and check its size."""
         import asyncssh
 
-        session, changed_s = await self._hosts.get_sftp(self._host), self._source.mtime_s
-        attributes = asyncssh.SFTPAttrs(permissions=self._source.remote_mode, atime=changed_s, mtime=changed_s)
+        session, mtime_s = await self._hosts.get_sftp(self._host), self._source.mtime_s
+        attributes = asyncssh.SFTPAttrs(permissions=self._source.remote_mode, atime=mtime_s, mtime=mtime_s)
         await session.setstat(self._path, attributes)
         remote_bytes = await session.getsize(self._path)
         if remote_bytes != size_bytes:

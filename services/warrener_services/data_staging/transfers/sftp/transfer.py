@@ -14,12 +14,9 @@ import secrets
 import stat
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
-from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import (
     FailureCause,
     TaskFailedError,
@@ -27,20 +24,24 @@ from warrener.core.errors import (
     describe_error,
     explain_connection_error,
 )
-from warrener.fs.site import SiteLayout
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import (
+    DirectoryTransfer,
     Manifest,
     SourceFile,
+    TransferContext,
     TransferInterruptedError,
-    TransferObserver,
     TransferredFile,
-    pass_through,
 )
-from warrener.transfers.directories import DirectoryEntry, EntryKind, get_base_dir, list_matching_files
-from warrener.transfers.local import confine_to_run_dir, open_local_source
-from warrener.transfers.receiver import build_no_space_error, receive_file
-from warrener_services.data_staging.transfers.sftp.direct_copy import DirectCopier
+from warrener.transfers.directories import (
+    PLACEHOLDER_NAME,
+    DirectoryEntry,
+    get_base_dir,
+    get_entry_kind,
+    list_matching_files,
+)
+from warrener.transfers.receiver import build_no_space_error
+from warrener.transfers.ssh import DIRECT_COPIERS, SshLocation, SshRoot, is_within, normalize_ssh_url, resolve_location
 from warrener_services.data_staging.transfers.sftp.files import (
     ResumableSftpFile,
     SftpUpload,
@@ -49,52 +50,34 @@ from warrener_services.data_staging.transfers.sftp.files import (
     is_resumable,
     sync_remote_disk,
 )
-from warrener_services.data_staging.transfers.sftp.locations import SftpLocation, SftpRoot, is_within, resolve_location
 
 if TYPE_CHECKING:
     import asyncssh
 
 _DOT_ENTRIES: Final = 2
 """Every directory listing includes `.` and `..`."""
-_PLACEHOLDER_NAME: Final = "_"
-"""Only file URLs can be resolved, so a directory is resolved as the parent of a file with this arbitrary name."""
 _LIST_TIMEOUT_S: Final = 600.0
 """The timeout for listing one directory."""
-_KINDS: Final[Mapping[int, EntryKind]] = {0: "file", stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
 
 
-class SftpTransfer(AsyncCloseable):
+class SftpTransfer(DirectoryTransfer):
     """Copies files and directories to, from and between SSH hosts."""
 
-    schemes: tuple[str, ...] = ("sftp",)
-    is_remote: bool = True
-
-    def __init__(
-        self, site: SiteLayout, roots: Sequence[str], hosts: SshConnectionPool, direct: Sequence[str] = ()
-    ) -> None:
-        self._runs = site.root / "runs"
-        self._roots = [SftpRoot.parse(root) for root in roots]
-        self._hosts, self._direct = hosts, DirectCopier(hosts, direct)
-        self._real_roots: dict[SftpRoot, str] = {}
+    def __init__(self, roots: Sequence[str], hosts: SshConnectionPool, direct: Sequence[str] = ()) -> None:
+        self._roots = [SshRoot.parse(root) for root in roots]
+        self._hosts = hosts
+        self._direct = DIRECT_COPIERS.load("ssh")(hosts, direct) if direct else None
+        self._real_roots: dict[SshRoot, str] = {}
         """The path of each root after resolving symlinks."""
         self._created_dirs: set[tuple[str, str]] = set()
         """The staging directories that have already been created, by host and path."""
 
-    async def close(self) -> None:
-        await self._hosts.close()
+    @classmethod
+    def from_context(cls, context: TransferContext) -> Self:
+        return cls(context.settings.stage_sftp, context.ssh, context.settings.stage_direct)
 
-    async def fetch(
-        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
-    ) -> TransferredFile:
-        to = confine_to_run_dir(self._runs, destination)
-        async with self.open(source) as file:
-            return await receive_file(observer(replace(file, sha256=sha256)), to)
-
-    async def deliver(
-        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
-    ) -> TransferredFile:
-        async with open_local_source(confine_to_run_dir(self._runs, source), str(source)) as file:
-            return await self.store(observer(file), destination)
+    def normalize_destination(self, location: str) -> str:
+        return normalize_ssh_url(location)
 
     @asynccontextmanager
     async def open(self, location: str) -> AsyncIterator[SourceFile]:
@@ -120,64 +103,62 @@ class SftpTransfer(AsyncCloseable):
                 with suppress(UnavailableError):
                     await file.close()
 
-    async def store(self, source: SourceFile, location: str, *, staged: bool = False) -> TransferredFile:
+    async def store(self, source: SourceFile, location: str) -> TransferredFile:
         remote, root = resolve_location(self._roots, location, writing=True)
         async with self._open_session(remote, f"cannot stage {source.name} to {location}") as session:
             directory = posixpath.dirname(remote.path)
-            if staged:
-                return await self._store_hidden(source, remote, root, location)
             await self._make_directory(session, directory, root, location)
             await _check_free_space(session, directory, source, location)
             part = f"{directory}/{_build_partial_name(source, remote.path)}"
-            arrived = await SftpUpload(self._hosts, self._direct, remote.ssh_host, source, part, hidden=False).run(
+            uploaded = await SftpUpload(self._hosts, self._direct, remote.ssh_host, source, part, staged=False).run(
                 location
             )
-            await self._verify_checksums(remote, {part: arrived.sha256}, location)
+            await self._verify_checksums(remote, {part: uploaded.sha256}, location)
             await (await self._hosts.get_sftp(remote.ssh_host)).posix_rename(part, remote.path)
-            return arrived
+            return uploaded
 
-    async def _store_hidden(
-        self, source: SourceFile, remote: SftpLocation, root: SftpRoot, place: str
-    ) -> TransferredFile:
-        made = remote.host_name, posixpath.dirname(remote.path)
-        if made not in self._created_dirs:
-            await self._make_directory(await self._hosts.get_sftp(remote.ssh_host), made[1], root, place)
-            self._created_dirs.add(made)
-        try:
-            upload = SftpUpload(self._hosts, self._direct, remote.ssh_host, source, remote.path, hidden=True)
-            return await upload.run(place)
-        except BaseException:
-            self._created_dirs.discard(made)  # The directory may no longer exist.
-            raise
+    async def store_staged(self, source: SourceFile, location: str) -> TransferredFile:
+        remote, root = resolve_location(self._roots, location, writing=True)
+        directory = posixpath.dirname(remote.path)
+        async with self._open_session(remote, f"cannot stage {source.name} to {location}") as session:
+            if (remote.host_name, directory) not in self._created_dirs:
+                await self._make_directory(session, directory, root, location)
+                self._created_dirs.add((remote.host_name, directory))
+            try:
+                upload = SftpUpload(self._hosts, self._direct, remote.ssh_host, source, remote.path, staged=True)
+                return await upload.run(location)
+            except BaseException:
+                self._created_dirs.discard((remote.host_name, directory))  # The directory may no longer exist.
+                raise
 
     async def build_manifest(self, location: str) -> Manifest:
         directory = get_base_dir(location)
-        remote, root = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=False)
+        remote, root = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=False)
         async with self._open_session(remote, f"cannot stage {location}") as session:
             top = await self._resolve_path(session, posixpath.dirname(remote.path), root, directory)
-            return Manifest(directory, await list_matching_files(partial(_list_with_timeout, session, top), location))
+            return Manifest(directory, await list_matching_files(partial(_list_directory, session, top), location))
 
     async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
-        remote, _ = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=False)
+        remote, _ = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=False)
         top = posixpath.dirname(remote.path)
         found = await get_remote_checksums(self._hosts, remote.ssh_host, [f"{top}/{path}" for path in paths])
         return [found.get(f"{top}/{path}") for path in paths]
 
     async def has_directory(self, directory: str) -> bool:
-        remote, _ = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=True)
+        remote, _ = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=True)
         async with self._open_session(remote, f"cannot stage to {directory}") as session:
             return await session.isdir(posixpath.dirname(remote.path))
 
     async def get_free_bytes(self, directory: str) -> int | None:
-        remote, root = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=True)
+        remote, root = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=True)
         async with self._open_session(remote, f"cannot stage to {directory}") as session:
             return await _get_free_bytes(
                 session, await _find_existing_ancestor(session, posixpath.dirname(remote.path), root)
             )
 
     async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
-        old, root = resolve_location(self._roots, staging_dir + _PLACEHOLDER_NAME, writing=True)
-        new, _ = resolve_location(self._roots, directory + _PLACEHOLDER_NAME, writing=True)
+        old, root = resolve_location(self._roots, staging_dir + PLACEHOLDER_NAME, writing=True)
+        new, _ = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=True)
         staging_path, remote = posixpath.dirname(old.path), posixpath.dirname(new.path)
         async with self._open_session(new, f"cannot stage to {directory}") as session:
             await self._make_directory(session, staging_path, root, staging_dir)
@@ -194,7 +175,7 @@ class SftpTransfer(AsyncCloseable):
                 await session.posix_rename(f"{staging_path}/{file.path}", f"{remote}/{file.path}")
             await session.rmtree(staging_path, ignore_errors=True)
 
-    async def _sync(self, remote: SftpLocation, directory: str, files: Sequence[TransferredFile]) -> None:
+    async def _sync(self, remote: SshLocation, directory: str, files: Sequence[TransferredFile]) -> None:
         """Flush the files of a remote directory to disk."""
         if await sync_remote_disk(self._hosts, remote.ssh_host, directory):
             return
@@ -203,7 +184,7 @@ class SftpTransfer(AsyncCloseable):
             await file.sync()
             await file.close()
 
-    async def _verify_checksums(self, remote: SftpLocation, sums: Mapping[str, str], place: str) -> None:
+    async def _verify_checksums(self, remote: SshLocation, sums: Mapping[str, str], location: str) -> None:
         """Verify remote files, if the host can compute checksums.
 
         Remove any that differ and raise `TaskFailedError`.
@@ -216,11 +197,11 @@ class SftpTransfer(AsyncCloseable):
                 await session.remove(path)
             raise TaskFailedError(
                 FailureCause.STAGE,
-                f"cannot stage to {place}: an uploaded file has the sha256 {found[mismatched[0]]}, "
+                f"cannot stage to {location}: an uploaded file has the sha256 {found[mismatched[0]]}, "
                 f"but {sums[mismatched[0]]} was expected",
             )
 
-    async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: SftpRoot, url: str) -> str:
+    async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: SshRoot, url: str) -> str:
         """Resolve the symlinks in a remote path. Raises `TaskFailedError` if the result is outside the root."""
         if root not in self._real_roots:
             self._real_roots[root] = str(await session.realpath(root.directory))
@@ -231,7 +212,7 @@ class SftpTransfer(AsyncCloseable):
             )
         return found
 
-    async def _make_directory(self, session: asyncssh.SFTPClient, directory: str, root: SftpRoot, url: str) -> None:
+    async def _make_directory(self, session: asyncssh.SFTPClient, directory: str, root: SshRoot, url: str) -> None:
         """Create a remote directory and its parents, after checking that no symlink leads outside the root."""
         remote = await _find_existing_ancestor(session, directory, root)
         await self._resolve_path(session, remote, root, url)
@@ -239,30 +220,30 @@ class SftpTransfer(AsyncCloseable):
             await session.makedirs(directory, exist_ok=True)
 
     @asynccontextmanager
-    async def _open_session(self, place: SftpLocation, error_prefix: str) -> AsyncIterator[asyncssh.SFTPClient]:
+    async def _open_session(self, remote: SshLocation, error_prefix: str) -> AsyncIterator[asyncssh.SFTPClient]:
         """Yield the SFTP session for a host, and convert its errors to user-facing `TaskFailedError`s."""
         import asyncssh
 
         try:
-            yield await self._hosts.get_sftp(place.ssh_host)
+            yield await self._hosts.get_sftp(remote.ssh_host)
         except UnavailableError as error:
             raise TransferInterruptedError(FailureCause.STAGE, f"{error_prefix}: {error}") from error
         except get_disconnect_errors() as error:
             raise TransferInterruptedError(
-                FailureCause.STAGE, f"{error_prefix}: the connection to {place.host} was lost"
+                FailureCause.STAGE, f"{error_prefix}: the connection to {remote.host} was lost"
             ) from error
         except asyncssh.SFTPNoSuchFile as error:
             raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: there is no such file") from error
         except asyncssh.SFTPPermissionDenied as error:
-            raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: permission denied on {place.host}") from error
+            raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: permission denied on {remote.host}") from error
         except TimeoutError as error:
             raise TaskFailedError(
-                FailureCause.STAGE, f"{error_prefix}: {place.host} is too slow or is not responding"
+                FailureCause.STAGE, f"{error_prefix}: {remote.host} is too slow or is not responding"
             ) from error
         except asyncssh.Error as error:
             raise TaskFailedError(
                 FailureCause.STAGE,
-                f"{error_prefix}: {place.host} reported: {explain_connection_error(describe_error(error))}",
+                f"{error_prefix}: {remote.host} reported: {explain_connection_error(describe_error(error))}",
             ) from error
 
 
@@ -273,41 +254,35 @@ def _build_partial_name(source: SourceFile, path: str) -> str:
     return f".{hashlib.sha256(seed.encode()).hexdigest()[:16]}.part"
 
 
-async def _list_with_timeout(
-    session: asyncssh.SFTPClient, top: str, path: str, maximum: int
-) -> Sequence[DirectoryEntry]:
-    async with asyncio.timeout(_LIST_TIMEOUT_S):
-        return await _list_directory(session, top, path, maximum)
-
-
 async def _list_directory(session: asyncssh.SFTPClient, top: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
     """List a remote directory. Names are requested as bytes, because they may not be valid UTF-8."""
     found: list[DirectoryEntry] = []
     entries = 0
-    async for entry in session.scandir(f"{top}/{path}".encode()):
-        entries += 1
-        assert isinstance(entry.filename, bytes)
-        name, attributes = entry.filename.decode(errors="surrogateescape"), entry.attrs
-        kind = _KINDS.get(stat.S_IFMT(attributes.permissions or 0), "other")
-        if name not in (".", ".."):
-            found.append(DirectoryEntry(name, kind, attributes.size or 0, attributes.mtime or 0))
-        if entries >= maximum + _DOT_ENTRIES:
-            break
+    async with asyncio.timeout(_LIST_TIMEOUT_S):
+        async for entry in session.scandir(f"{top}/{path}".encode()):
+            entries += 1
+            assert isinstance(entry.filename, bytes)
+            name, attributes = entry.filename.decode(errors="surrogateescape"), entry.attrs
+            if name not in (".", ".."):
+                kind = get_entry_kind(attributes.permissions or 0)
+                found.append(DirectoryEntry(name, kind, attributes.size or 0, attributes.mtime or 0))
+            if entries >= maximum + _DOT_ENTRIES:
+                break
     return found[:maximum]
 
 
-async def _find_existing_ancestor(session: asyncssh.SFTPClient, directory: str, root: SftpRoot) -> str:
+async def _find_existing_ancestor(session: asyncssh.SFTPClient, directory: str, root: SshRoot) -> str:
     """Return the directory if it exists, or else its nearest existing ancestor."""
     while directory != root.directory and not await session.exists(directory):
         directory = posixpath.dirname(directory)
     return directory
 
 
-async def _check_free_space(session: asyncssh.SFTPClient, directory: str, source: SourceFile, place: str) -> None:
+async def _check_free_space(session: asyncssh.SFTPClient, directory: str, source: SourceFile, location: str) -> None:
     """Raise `TaskFailedError` if a file does not fit on the remote disk."""
     free_bytes = await _get_free_bytes(session, directory)
     if free_bytes is not None and (source.size_bytes or 0) > free_bytes:
-        raise build_no_space_error(source.name, place, free_bytes, source.size_bytes or 0)
+        raise build_no_space_error(source.name, location, free_bytes, source.size_bytes or 0)
 
 
 async def _get_free_bytes(session: asyncssh.SFTPClient, directory: str) -> int | None:

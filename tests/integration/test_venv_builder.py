@@ -1,4 +1,4 @@
-"""Contract tests for building environments, run with each installer."""
+"""Building virtual environments with uv and pip: reuse, damage, locking and failures."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.environments.base import EnvironmentRequest
 from warrener.workflow.spec.kinds import EnvSpec
 from warrener_services.env_setup.builders.venv import InstallerChoice, VenvBuilder
-
-pytestmark = pytest.mark.integration
+from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
 
 LOCK = "six==1.16.0 --hash=sha256:8abb2f1d86890a2dfb989f9a77cfcfd3e47c2a354b01111771326f8aa26e0254\n"
 SIX = EnvSpec.model_validate({"requirements": ["six==1.16.0"]})
@@ -41,16 +41,27 @@ class BuildOutput:
             await self.more.wait()
 
 
+class Venvs:
+    """A site's environments, built by a venv builder with the given options."""
+
+    def __init__(self, envs: Path, **options: Any) -> None:
+        self._store, self._builder = EnvironmentStore(envs), VenvBuilder(**options)
+
+    async def build(self, spec: EnvSpec, *, log: BuildOutput) -> BuiltEnvironment:
+        request = EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python)
+        return await self._store.get_or_build(self._builder, request, log=log)
+
+
 @pytest.fixture(params=BUILDERS)
-def venvs(request: pytest.FixtureRequest, tmp_path: Path) -> VenvBuilder:
+def venvs(request: pytest.FixtureRequest, tmp_path: Path) -> Venvs:
     environ = {**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"}
-    return VenvBuilder(tmp_path / "envs", environ=environ, builder=request.param)
+    return Venvs(tmp_path / "envs", environ=environ, installer=request.param)
 
 
 @pytest.fixture
-def uv(tmp_path: Path) -> VenvBuilder:
+def uv(tmp_path: Path) -> Venvs:
     """Provide only the uv builder, for tests of code that all installers share. pip takes seconds per venv."""
-    return VenvBuilder(tmp_path / "envs", environ={**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"})
+    return Venvs(tmp_path / "envs", environ={**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"})
 
 
 def run(*argv: object) -> str:
@@ -83,11 +94,11 @@ def package(directory: Path, build: str) -> str:
     return f"slow @ file://{directory}"
 
 
-def rubble(envs: Path) -> list[str]:
+def list_environments(envs: Path) -> list[str]:
     return [path.name for path in envs.iterdir() if not path.name.endswith(".lock")]
 
 
-async def test_environment_has_its_packages_and_is_reused(venvs: VenvBuilder) -> None:
+async def test_environment_has_its_packages_and_is_reused(venvs: Venvs) -> None:
     received = BuildOutput()
     built = await venvs.build(SIX, log=received)
     assert not built.reused
@@ -101,7 +112,7 @@ async def test_environment_has_its_packages_and_is_reused(venvs: VenvBuilder) ->
     assert (again.path, again.digest) == (built.path, built.digest)
 
 
-async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: VenvBuilder) -> None:
+async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: Venvs) -> None:
     received = BuildOutput()
     built = await uv.build(SIX, log=received)
     assert (await uv.build(SIX, log=received)).reused
@@ -112,7 +123,7 @@ async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: VenvBuild
     assert (await uv.build(SIX, log=received)).reused
 
 
-async def test_files_added_by_job_do_not_trigger_rebuild(uv: VenvBuilder) -> None:
+async def test_files_added_by_job_do_not_trigger_rebuild(uv: Venvs) -> None:
     built = await uv.build(SIX, log=BuildOutput())
     (built.site_packages / "more.py").write_text("")
     (built.site_packages / "six.py").touch()
@@ -121,7 +132,7 @@ async def test_files_added_by_job_do_not_trigger_rebuild(uv: VenvBuilder) -> Non
 
 
 @pytest.mark.parametrize("name", [".complete", ".files"])
-async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: VenvBuilder, name: str) -> None:
+async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: Venvs, name: str) -> None:
     built = await uv.build(SIX, log=BuildOutput())
     (built.path / name).unlink()
     os.mkfifo(built.path / name)
@@ -129,7 +140,7 @@ async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: VenvBuilder
     assert run(again.python, "-c", "import six; print(six.__version__)") == "1.16.0"
 
 
-async def test_concurrent_builds_build_once(uv: VenvBuilder) -> None:
+async def test_concurrent_builds_build_once(uv: Venvs) -> None:
     received = BuildOutput()
     async with asyncio.TaskGroup() as group:
         building = [group.create_task(uv.build(EnvSpec.model_validate({}), log=received)) for _ in range(4)]
@@ -139,15 +150,15 @@ async def test_concurrent_builds_build_once(uv: VenvBuilder) -> None:
     assert sum("building" in line and "for Python" in line for line in received.lines) == 1
 
 
-async def test_failed_build_reports_reason_and_leaves_no_files(venvs: VenvBuilder, tmp_path: Path) -> None:
+async def test_failed_build_reports_reason_and_leaves_no_files(venvs: Venvs, tmp_path: Path) -> None:
     wanted = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
     with pytest.raises(TaskFailedError, match="no compiler for rabbits") as failed:
         await venvs.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
-    assert rubble(tmp_path / "envs") == []
+    assert list_environments(tmp_path / "envs") == []
 
 
-async def test_build_does_not_see_worker_secrets(uv: VenvBuilder, tmp_path: Path) -> None:
+async def test_build_does_not_see_worker_secrets(uv: Venvs, tmp_path: Path) -> None:
     wanted = package(
         tmp_path / "curious", "open(os.path.join(os.path.dirname(__file__), 'seen'), 'w').write(str(dict(os.environ)))"
     )
@@ -157,20 +168,20 @@ async def test_build_does_not_see_worker_secrets(uv: VenvBuilder, tmp_path: Path
     assert "s3cr3t" not in seen
 
 
-async def test_lock_with_hashes_requires_hash_for_every_package(uv: VenvBuilder, tmp_path: Path) -> None:
+async def test_lock_with_hashes_requires_hash_for_every_package(uv: Venvs, tmp_path: Path) -> None:
     assert not (await uv.build(EnvSpec.model_validate({"lock": LOCK}), log=BuildOutput())).reused
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
         await uv.build(EnvSpec.model_validate({"lock": LOCK + "idna==3.10\n"}), log=BuildOutput())
-    assert len(rubble(tmp_path / "envs")) == 1
+    assert len(list_environments(tmp_path / "envs")) == 1
 
 
-async def test_wrong_hash_in_lock_fails_build(venvs: VenvBuilder, tmp_path: Path) -> None:
+async def test_wrong_hash_in_lock_fails_build(venvs: Venvs, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
         await venvs.build(EnvSpec.model_validate({"lock": LOCK.replace("8abb", "0000")}), log=BuildOutput())
-    assert rubble(tmp_path / "envs") == []
+    assert list_environments(tmp_path / "envs") == []
 
 
-async def test_cancelled_build_leaves_no_processes_or_files(venvs: VenvBuilder, tmp_path: Path) -> None:
+async def test_cancelled_build_leaves_no_processes_or_files(venvs: Venvs, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
     wanted = package(
@@ -182,7 +193,7 @@ async def test_cancelled_build_leaves_no_processes_or_files(venvs: VenvBuilder, 
     with pytest.raises(asyncio.CancelledError):
         await building
     assert await asyncio.to_thread(is_gone, backend)
-    assert rubble(tmp_path / "envs") == []
+    assert list_environments(tmp_path / "envs") == []
 
 
 def is_gone(pid: int) -> bool:
@@ -201,11 +212,12 @@ def is_gone(pid: int) -> bool:
 WORKER = """
 import asyncio, json, os, sys
 from pathlib import Path
+from warrener.environments.base import EnvironmentRequest
 from warrener_services.env_setup.builders.venv import VenvBuilder
-from warrener.workflow.spec.kinds import EnvSpec
-spec = EnvSpec.model_validate_json(sys.argv[3])
-venvs = VenvBuilder(Path(sys.argv[1]), environ=os.environ, builder=sys.argv[2])
-built = asyncio.run(venvs.build(spec, log=lambda stream, line: print(line, flush=True)))
+from warrener_services.env_setup.store import EnvironmentStore
+request = EnvironmentRequest("venv", **json.loads(sys.argv[3]))
+store, builder = EnvironmentStore(Path(sys.argv[1])), VenvBuilder(os.environ, sys.argv[2])
+built = asyncio.run(store.get_or_build(builder, request, log=lambda stream, line: print(line, flush=True)))
 print("reused" if built.reused else "new", built.path)
 """
 
@@ -225,7 +237,7 @@ async def test_two_concurrent_processes_build_once(tmp_path: Path) -> None:
     assert printed[0][1] == printed[1][1]
 
 
-async def test_build_waits_for_surviving_installer_of_killed_worker(uv: VenvBuilder, tmp_path: Path) -> None:
+async def test_build_waits_for_surviving_installer_of_killed_worker(uv: Venvs, tmp_path: Path) -> None:
     begun, gate = tmp_path / "begun", tmp_path / "gate"
     os.mkfifo(begun)
     os.mkfifo(gate)
@@ -252,7 +264,7 @@ async def test_build_waits_for_surviving_installer_of_killed_worker(uv: VenvBuil
     assert run(built.python, "-c", "import slow; print(slow.x)") == "1"
 
 
-async def test_killed_installer_fails_build_and_leaves_no_files(uv: VenvBuilder, tmp_path: Path) -> None:
+async def test_killed_installer_fails_build_and_leaves_no_files(uv: Venvs, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
     wanted = package(
@@ -264,10 +276,10 @@ async def test_killed_installer_fails_build_and_leaves_no_files(uv: VenvBuilder,
     with pytest.raises(TaskFailedError, match="killed by signal 9") as failed:
         await building
     assert failed.value.cause is FailureCause.ENV
-    assert rubble(tmp_path / "envs") == []
+    assert list_environments(tmp_path / "envs") == []
 
 
-async def test_incomplete_or_broken_environment_is_rebuilt(uv: VenvBuilder) -> None:
+async def test_incomplete_or_broken_environment_is_rebuilt(uv: Venvs) -> None:
     built = await uv.build(EnvSpec.model_validate({}), log=BuildOutput())
     (built.path / ".complete").unlink()
     (built.path / "rest").touch()
@@ -279,13 +291,13 @@ async def test_incomplete_or_broken_environment_is_rebuilt(uv: VenvBuilder) -> N
     assert not (await uv.build(EnvSpec.model_validate({}), log=BuildOutput())).reused
 
 
-async def test_missing_python_is_reported_and_not_downloaded(uv: VenvBuilder) -> None:
+async def test_missing_python_is_reported_and_not_downloaded(uv: Venvs) -> None:
     with pytest.raises(TaskFailedError, match=r"no Python 3\.30 on this host: install python3\.30") as failed:
         await uv.build(EnvSpec.model_validate({"python": "3.30"}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
 
 
-async def test_python_version_is_found_on_path(uv: VenvBuilder) -> None:
+async def test_python_version_is_found_on_path(uv: Venvs) -> None:
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     built = await uv.build(EnvSpec.model_validate({"python": version}), log=BuildOutput())
     assert run(built.python, "-c", "import sys; print('%d.%d' % sys.version_info[:2])") == version
@@ -302,11 +314,11 @@ def without_ensurepip(tmp_path: Path) -> str:
 
 
 async def test_pip_without_ensurepip_names_package_to_install(tmp_path: Path, without_ensurepip: str) -> None:
-    venvs = VenvBuilder(tmp_path / "envs", environ=os.environ, builder="pip", python=without_ensurepip)
+    venvs = Venvs(tmp_path / "envs", environ=os.environ, installer="pip", python=without_ensurepip)
     with pytest.raises(TaskFailedError, match="install python3-venv"):
         await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())
 
 
 async def test_uv_builds_without_ensurepip(tmp_path: Path, without_ensurepip: str) -> None:
-    venvs = VenvBuilder(tmp_path / "envs", environ=os.environ, python=without_ensurepip)
+    venvs = Venvs(tmp_path / "envs", environ=os.environ, python=without_ensurepip)
     assert not (await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())).reused

@@ -5,7 +5,7 @@ variables, so no shell can interpret them as commands. Each reply starts with a 
 from the output of the account's shell startup files. The host is not trusted: every reply has a size limit and a
 timeout, and must match a pattern.
 
-If the worker dies or the connection drops, the script's stdin is closed. The shell function `hear` then exits the
+If the worker dies or the connection drops, the script's stdin is closed. The shell function `receive` then exits the
 script, and its EXIT trap cleans up.
 """
 
@@ -19,15 +19,11 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
-from warrener.ssh.connections import SshConnectionPool, SshHost
+from warrener.ssh.connections import MAX_BANNER_BYTES, SshConnectionPool, SshHost
 
 if TYPE_CHECKING:
     import asyncssh
 
-MAX_BANNER_BYTES: Final = 64 * 1024
-"""The maximum amount of output from the account's shell startup files."""
-CHECKSUM_TIMEOUT_S: Final = 3_600.0
-"""The timeout for computing the checksum of one file."""
 _STEP_TIMEOUT_S: Final = 600.0
 _CLOSE_TIMEOUT_S: Final = 10.0
 _MAX_ERROR_CHARS: Final = 200
@@ -35,11 +31,11 @@ _MAX_ERROR_CHARS: Final = 200
 
 _SCRIPT_PRELUDE: Final = r"""
     exec 2>&1; export LC_ALL=C; trap "exit 1" HUP PIPE TERM;
-    hear() { for it; do IFS= read -r "$it" || exit; done; };
-    say() { printf "\n%s\n" "$mark $*"; };
+    receive() { for it; do IFS= read -r "$it" || exit; done; };
+    reply() { printf "\n%s\n" "$marker $*"; };
     fail() { echo "$*"; exit 1; };
-    hear mark;
-    realpath -m / >/dev/null && say ready || exit;
+    receive marker;
+    realpath -m / >/dev/null && reply ready || exit;
 """
 
 
@@ -51,7 +47,7 @@ class ScriptSession:
         self.marker = secrets.token_hex(16)
 
     async def send_values(self, *values: object) -> None:
-        """Send values, one per line, which the script reads with its `hear` function."""
+        """Send values, one per line, which the script reads with its `receive` function."""
         if any("\n" in str(value) for value in values):
             raise UnavailableError("a file name contains a line break; rename the file")
         await self.write("".join(f"{value}\n" for value in values).encode())
@@ -68,7 +64,7 @@ class ScriptSession:
                 raise
 
     async def expect_reply(self, pattern: str, *, timeout_s: float | None = None) -> re.Match[str]:
-        """Wait for the next reply from the script's `say` function, and match it against a pattern."""
+        """Wait for the next reply from the script's `reply` function, and match it against a pattern."""
         with _translate_errors(self._name):
             async with asyncio.timeout(timeout_s or _STEP_TIMEOUT_S):
                 reply = await self._read_reply()

@@ -15,21 +15,16 @@ import posixpath
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from functools import partial
-from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
-from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
-from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.ssh.connections import SshConnectionPool, SshHost
-from warrener.ssh.script_session import CHECKSUM_TIMEOUT_S, ScriptSession, open_script_session
-from warrener.transfers.base import SourceFile, TransferObserver, TransferredFile, pass_through
-from warrener.transfers.local import confine_to_run_dir, open_local_source
-from warrener.transfers.receiver import CHUNK_BYTES, build_no_space_error, receive_file, verify_transfer
-from warrener_services.data_staging.transfers.sftp.locations import SftpRoot, resolve_location
+from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, SshConnectionPool, SshHost
+from warrener.transfers.base import SourceFile, TransferContext, TransferredFile, WritableTransfer
+from warrener.transfers.receiver import CHUNK_BYTES, build_no_space_error, verify_transfer
+from warrener.transfers.ssh import SshRoot, normalize_ssh_url, resolve_location
+from warrener_plugins.scp.script_session import ScriptSession, open_script_session
 
 _MAX_CONCURRENT_FILES: Final = 2
 """The limit for concurrent reads on a host, and separately for writes. Each uses one of sshd's ten sessions.
@@ -41,81 +36,70 @@ waiting for their writers.
 # The dot preserves a trailing newline in a symlink's target. Without that newline, the path would name a different
 # file.
 _RESOLVE_SCRIPT: Final = """
-    hear root path name;
+    receive root path name;
     top=$(realpath -m "$root") && real=$(realpath -m "$path" && echo .) || exit; real=${real%??};
-    case "$real/" in "${top%/}"/*) say inside;; *) say outside; exit;; esac;
+    case "$real/" in "${top%/}"/*) reply inside;; *) reply outside; exit;; esac;
 """
 _DOWNLOAD_SCRIPT: Final = """
     [ -e "$real" ] || fail there is no such file;
     [ -f "$real" ] || fail it is a directory or a special file;
     about=$(stat -c "%s %a %Y" "$real") && exec 3<"$real" || exit;
-    say "$about"; hear size;
-    head -c "$size" <&3 && sum=$(sha256sum <"$real") && say "${sum%% *}";
+    reply "$about"; receive size;
+    head -c "$size" <&3 && sum=$(sha256sum <"$real") && reply "${sum%% *}";
 """
 _UPLOAD_SCRIPT: Final = """
     mkdir -p "$real" && cd "$real" || exit;
     [ -d "./$name" ] && fail it is a directory;
-    part=.$mark.part; clean() { rm -f "$part"; }; trap clean EXIT;
+    part=.$marker.part; clean() { rm -f "$part"; }; trap clean EXIT;
     umask 077; set -C; exec 3>"$part";
-    say "$(stat -f -c "%a %S" .)";
-    while hear size; [ "$size" -gt 0 ]; do head -c "$size" >&3 || exit; done;
+    reply "$(stat -f -c "%a %S" .)";
+    while receive size; [ "$size" -gt 0 ]; do head -c "$size" >&3 || exit; done;
     sum=$(sha256sum <"$part") && sync "$part" || exit;
-    say "${sum%% *}"; hear mode changed;
-    chmod "$mode" "$part" && touch -d "$changed" "$part" && mv -fT "$part" "./$name" && say there;
+    reply "${sum%% *}"; receive mode mtime;
+    chmod "$mode" "$part" && touch -d "$mtime" "$part" && mv -fT "$part" "./$name" && reply stored;
 """
 
 
-class ScpTransfer(AsyncCloseable):
+class ScpTransfer(WritableTransfer):
     """Copies single files to and from SSH hosts. An interrupted transfer starts again from the beginning."""
 
-    schemes: tuple[str, ...] = ("scp",)
-
-    def __init__(self, site: SiteLayout, roots: Sequence[str], hosts: SshConnectionPool) -> None:
-        self._runs, self._hosts = site.runs_dir, hosts
-        self._roots = [SftpRoot.parse(root) for root in roots]
+    def __init__(self, roots: Sequence[str], hosts: SshConnectionPool) -> None:
+        self._hosts = hosts
+        self._roots = [SshRoot.parse(root) for root in roots]
         self._semaphores: dict[tuple[SshHost, bool], asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(_MAX_CONCURRENT_FILES)
         )
 
-    async def close(self) -> None:
-        await self._hosts.close()
+    @classmethod
+    def from_context(cls, context: TransferContext) -> Self:
+        return cls(context.settings.stage_sftp, context.ssh)
 
-    async def fetch(
-        self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
-    ) -> TransferredFile:
-        to = confine_to_run_dir(self._runs, destination)
-        async with self.open(source) as file:
-            return await receive_file(observer(replace(file, sha256=sha256)), to)
-
-    async def deliver(
-        self, source: Path, destination: str, *, observer: TransferObserver = pass_through
-    ) -> TransferredFile:
-        async with open_local_source(confine_to_run_dir(self._runs, source), str(source)) as file:
-            return await self.store(observer(file), destination)
+    def normalize_destination(self, location: str) -> str:
+        return normalize_ssh_url(location)
 
     @asynccontextmanager
     async def open(self, location: str) -> AsyncIterator[SourceFile]:
         async with self._open_script(location, f"cannot stage {location}", writing=False) as session:
             file_stat = await session.expect_reply(r"(\d{1,18}) ([0-7]{1,4}) (-?\d{1,12})")
             size_bytes, mode = int(file_stat[1]), int(file_stat[2], 8) & 0o777 | 0o600
-            changed_s = min(max(0, int(file_stat[3])), 2**32 - 1)  # SFTP cannot represent times outside this range.
+            mtime_s = min(max(0, int(file_stat[3])), 2**32 - 1)  # SFTP cannot represent times outside this range.
             chunks = partial(_iter_chunks, session, size_bytes)
-            yield SourceFile(location, chunks, size_bytes, mode=mode, mtime_s=changed_s, seekable=False)
+            yield SourceFile(location, chunks, size_bytes, mode=mode, mtime_s=mtime_s, seekable=False)
 
-    async def store(self, source: SourceFile, place: str) -> TransferredFile:
-        async with self._open_script(place, f"cannot stage {source.name} to {place}", writing=True) as session:
+    async def store(self, source: SourceFile, location: str) -> TransferredFile:
+        async with self._open_script(location, f"cannot stage {source.name} to {location}", writing=True) as session:
             disk_stats = await session.expect_reply(r"(\d{1,20}) (\d{1,10})")
             free_bytes = int(disk_stats[1]) * int(disk_stats[2])
             if (source.size_bytes or 0) > free_bytes:
-                raise build_no_space_error(source.name, place, free_bytes, source.size_bytes or 0)
+                raise build_no_space_error(source.name, location, free_bytes, source.size_bytes or 0)
             size_bytes, sha256 = await _upload_chunks(source, session)
-            verify_transfer(source, place, size_bytes, sha256)
+            verify_transfer(source, location, size_bytes, sha256)
             await _verify_checksum(session, sha256)
             await session.send_values(
                 f"{source.remote_mode:o}", "now" if source.mtime_s is None else f"@{source.mtime_s}"
             )
-            await session.expect_reply("there")
-            return TransferredFile(place, size_bytes, sha256)
+            await session.expect_reply("stored")
+            return TransferredFile(location, size_bytes, sha256)
 
     @asynccontextmanager
     async def _open_script(self, url: str, error_prefix: str, *, writing: bool) -> AsyncIterator[ScriptSession]:

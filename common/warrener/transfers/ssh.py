@@ -1,20 +1,26 @@
-"""Parses `sftp://host/absolute/path` URLs, and checks them against the directories in `WARRENER_STAGE_SFTP`."""
+"""What the transfers for SSH hosts share: their URLs, the directories that they may use, and direct copies.
+
+A URL has the form `SCHEME://host/absolute/path`, and must be inside one of the directories in `WARRENER_STAGE_SFTP`.
+"""
 
 from __future__ import annotations
 
 import posixpath
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.ssh.connections import SshHost
-
-READ_ONLY_PREFIX = "ro:"
+from warrener.core.posix import normalize_path
+from warrener.plugins import PluginGroup
+from warrener.ssh.connections import DEFAULT_SSH_PORT, SshConnectionPool, SshHost
+from warrener.transfers.paths import READ_ONLY_PREFIX
 
 
 @dataclass(frozen=True, slots=True)
-class SftpLocation:
+class SshLocation:
     """A file on an SSH host. `host_name` is the host as written in the settings, including the URL's port if any."""
 
     host: str
@@ -31,7 +37,7 @@ class SftpLocation:
 
 
 @dataclass(frozen=True, slots=True)
-class SftpRoot:
+class SshRoot:
     """A directory on an SSH host that staging may use."""
 
     host: str
@@ -39,16 +45,16 @@ class SftpRoot:
     is_writable: bool
 
     @classmethod
-    def parse(cls, text: str) -> SftpRoot:
+    def parse(cls, text: str) -> SshRoot:
         """Parse `host/directory`, or `ro:host/directory` for a read-only root."""
         host, _, directory = text.removeprefix(READ_ONLY_PREFIX).partition("/")
         return cls(host.lower(), posixpath.normpath(f"/{directory}"), not text.startswith(READ_ONLY_PREFIX))
 
-    def contains(self, location: SftpLocation) -> bool:
+    def contains(self, location: SshLocation) -> bool:
         return location.host_name == self.host and is_within(location.path, self.directory)
 
 
-def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> tuple[SftpLocation, SftpRoot]:
+def resolve_location(roots: Sequence[SshRoot], url: str, *, writing: bool) -> tuple[SshLocation, SshRoot]:
     """Parse a URL, and return its location and the root that contains it.
 
     Raises:
@@ -66,12 +72,18 @@ def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> t
     )
 
 
+def normalize_ssh_url(url: str) -> str:
+    """Return a canonical form of a URL that is the same for all SSH schemes."""
+    parts = urlsplit(url)
+    return f"ssh://{parts.hostname}:{parts.port or DEFAULT_SSH_PORT}{normalize_path(unquote(parts.path))}"
+
+
 def is_within(path: str, directory: str) -> bool:
     """Return whether a path equals a directory or is inside it."""
     return path == directory or path.startswith(f"{directory.rstrip('/')}/")
 
 
-def _parse_location(url: str) -> SftpLocation:
+def _parse_location(url: str) -> SshLocation:
     scheme = url.partition(":")[0]
     try:
         parts = urlsplit(url)
@@ -90,4 +102,33 @@ def _parse_location(url: str) -> SftpLocation:
             FailureCause.REJECTED,
             f"{host}: {scheme}: URLs cannot contain a user, ? or #; encode these characters as %3F and %23",
         )
-    return SftpLocation(host, port, posixpath.normpath(path))
+    return SshLocation(host, port, posixpath.normpath(path))
+
+
+class DirectCopier(ABC):
+    """Copies a file from one SSH host to another without passing it through the worker.
+
+    If `WARRENER_STAGE_DIRECT` is set, the SFTP transfer uses the implementation named `ssh` for large files.
+
+    Args:
+        hosts: The worker's SSH connections.
+        allowed: The entries of `WARRENER_STAGE_DIRECT`.
+    """
+
+    def __init__(self, hosts: SshConnectionPool, allowed: Sequence[str]) -> None:
+        self.hosts, self.allowed = hosts, allowed
+
+    @abstractmethod
+    def can_copy(self, source: SshLocation, to: SshLocation) -> bool:
+        """Return whether the operator allows direct copies between the hosts of two files."""
+
+    @abstractmethod
+    async def copy(self, source: SshLocation, to: SshLocation, size_bytes: int, sha256: str) -> None:
+        """Copy a file, and verify the checksum of the copy.
+
+        Raises:
+            UnavailableError: If the copy fails. The caller then removes `to`, and copies the file through the worker.
+        """
+
+
+DIRECT_COPIERS: Final = PluginGroup[DirectCopier]("warrener.direct_copiers", "direct copier", DirectCopier)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from warrener.environments.base import EnvironmentRequest
 from warrener.workflow.spec.kinds import EnvSpec
-from warrener_services.env_setup.builders.interpreter import PythonInterpreter
-from warrener_services.env_setup.builders.venv import compute_digest
+from warrener_services.env_setup.store import compute_digest
 
-PYTHON = PythonInterpreter("/usr/bin/python3.11", "3.11.2", '{"libc": "glibc 2.36"}', has_ensurepip=True)
-NEWER = PythonInterpreter("/usr/bin/python3.11", "3.11.3", '{"libc": "glibc 2.37"}', has_ensurepip=True)
+PLATFORM, NEWER = '{"libc": "glibc 2.36"}', '{"libc": "glibc 2.37"}'
 
 
-def digest(python: PythonInterpreter = PYTHON, **recipe: object) -> str:
-    return compute_digest(EnvSpec.model_validate(recipe), python)
+def digest(platform: str = PLATFORM, **fields: object) -> str:
+    spec = EnvSpec.model_validate(fields)
+    return compute_digest(EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python), platform)
 
 
 def test_digest_ignores_order_and_duplicates_of_requirements() -> None:
@@ -25,12 +25,13 @@ def test_digest_depends_on_packages_lock_file_and_platform() -> None:
         digest(requirements=["a==2"]),
         digest(lock="a==1\n"),
         digest(NEWER),
+        compute_digest(EnvironmentRequest("conda"), PLATFORM),
     ]
     assert len(set(digests)) == len(digests)
 
 
 def test_digest_ignores_how_python_was_specified() -> None:
-    assert digest(python=PYTHON) == compute_digest(EnvSpec(python="3.11"), PYTHON)
+    assert digest() == digest(python="3.11")
 
 
 def test_lock_file_takes_precedence_over_requirements() -> None:

@@ -15,61 +15,45 @@ placement is always used.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import cache
 from importlib.util import find_spec
 from itertools import chain
-from typing import Literal, NamedTuple
 
 from warrener.scheduling.placement.capacity import FreeCapacity, NodeCohort, PlacementCostTable
 from warrener.scheduling.placement.costs import PlacementCandidate
 from warrener.scheduling.placement.resources import ResourceVector
+from warrener.scheduling.placement.strategies import (
+    GroupAssignment,
+    Placement,
+    PlacementStrategy,
+    TaskGroup,
+    build_placement,
+    fill_greedily,
+)
 
-PlacementMethod = Literal["greedy", "flow", "search"]
-
+_MAX_ARCS = 50_000
+"""The maximum size of the flow network. A larger one would delay the tick by more than about 100 ms."""
 _MAX_SEARCH_TASKS = 8
 _MAX_SEARCH_STEPS = 5_000
 """The size limits of the branch-and-bound search, which keep it to about 20 ms."""
 
 
-class TaskGroup(NamedTuple):
-    """A number of identical tasks, and the cost of leaving one of them unplaced."""
+class MinCostStrategy(PlacementStrategy):
+    """Improves a placement with `improve_placement`, unless the problem is too large to solve within a tick."""
 
-    candidate: PlacementCandidate
-    tasks: int
-    unplaced_ms: int
-
-
-class GroupAssignment(NamedTuple):
-    """The assignment of some tasks of a group to a node, both given by index. `cost_ms` is the cost per task."""
-
-    group: int
-    node: int
-    tasks: int
-    cost_ms: int
-
-
-class Placement(NamedTuple):
-    """An assignment of tasks to nodes. The total cost includes the cost of the unplaced tasks."""
-
-    assignments: Sequence[GroupAssignment]
-    cost_ms: int
-    method: PlacementMethod
+    def improve(self, groups: Sequence[TaskGroup], cost_table: PlacementCostTable, greedy: Placement) -> Placement:
+        needs = {group.candidate.need for group in groups}
+        group_arcs = sum(len(cost_table.get_costs(group.candidate)) for group in groups)
+        if group_arcs + 2 * len(needs) * len(cost_table.nodes) > _MAX_ARCS:
+            return greedy
+        return improve_placement(groups, cost_table, greedy)
 
 
 @cache
 def has_solver() -> bool:
     """Return whether OR-Tools is installed."""
     return find_spec("ortools") is not None
-
-
-def place_greedily(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) -> Placement:
-    """Place the groups in order, each on its cheapest nodes."""
-    return build_placement(
-        groups,
-        list(_fill_greedily(groups, FreeCapacity(cost_table), enumerate(group.tasks for group in groups))),
-        "greedy",
-    )
 
 
 def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTable, incumbent: Placement) -> Placement:
@@ -90,29 +74,6 @@ def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTabl
     return incumbent
 
 
-def build_placement(
-    groups: Sequence[TaskGroup], assignments: Sequence[GroupAssignment], method: PlacementMethod
-) -> Placement:
-    """Build a `Placement` from assignments, and compute its total cost."""
-    saved = sum([tasks * (groups[k].unplaced_ms - cost) for k, _, tasks, cost in assignments])
-    return Placement(assignments, sum(group.tasks * group.unplaced_ms for group in groups) - saved, method)
-
-
-def _fill_greedily(
-    groups: Sequence[TaskGroup], capacity: FreeCapacity, wanted: Iterable[tuple[int, int]]
-) -> Iterator[GroupAssignment]:
-    """Greedily place the tasks in `wanted`, which holds pairs of a group index and a task count."""
-    for k, tasks in wanted:
-        candidate, remaining = groups[k].candidate, tasks
-        while (
-            remaining and (found := capacity.find_cheapest(candidate)) is not None and found[1] < groups[k].unplaced_ms
-        ):
-            count = min(remaining, capacity.count_fitting(candidate, found[0]))
-            capacity.allocate(candidate, found[0], count)
-            remaining -= count
-            yield GroupAssignment(k, found[0], count, found[1])
-
-
 def _place_by_flows(groups: Sequence[TaskGroup], capacity: FreeCapacity) -> Placement:
     found: list[GroupAssignment] = []
     for slots in sorted({group.candidate.need.slots for group in groups}, reverse=True):
@@ -123,7 +84,7 @@ def _place_by_flows(groups: Sequence[TaskGroup], capacity: FreeCapacity) -> Plac
                 capacity.allocate(candidate, n, count)
                 remaining[k] -= count
                 found.append(GroupAssignment(k, n, count, cost))
-        found += _fill_greedily(groups, capacity, remaining.items())
+        found += fill_greedily(groups, capacity, remaining.items())
     return build_placement(groups, found, "flow")
 
 
@@ -170,12 +131,7 @@ class _FlowNetwork:
         """Yield (group, node, task count, cost) for each assignment, or nothing if the costs would overflow."""
         nodes, hub_flows = self._capacity.cost_table.nodes, dict[int, list[list[int]]]()
         # The arcs out of a hub come before the arcs into it.
-        for (
-            tail,
-            head,
-            _,
-            cost,
-        ), flow in self._compute_flows():
+        for (tail, head, _, cost), flow in self._compute_flows():
             if tail >= self._first_hub:
                 hub_flows.setdefault(tail, []).append([head, flow])
             elif head != self._sink:

@@ -22,9 +22,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from warrener.core.errors import UnavailableError
-from warrener.ssh.connections import SshConnectionPool, SshHost
-from warrener.ssh.script_session import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, ScriptSession, open_script_session
-from warrener_services.data_staging.transfers.sftp.locations import SftpLocation
+from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool, SshHost
+from warrener.transfers.ssh import DirectCopier, SshLocation
+from warrener_plugins.scp.script_session import ScriptSession, open_script_session
 
 _DEFAULT_AUTHORIZED_KEYS: Final = ".ssh/authorized_keys"
 _KEY_TTL_S: Final = 120
@@ -39,12 +39,12 @@ _CHUNK_BYTES: Final = 64 * 1024 * 1024
 # its argument. The new line goes first, because the last line may lack a newline. `cmp` detects concurrent changes by
 # editors that do not take the lock.
 _AUTHORIZE_SCRIPT: Final = r"""
-    hear keys seconds options key;
-    cd && keys=$(realpath -e "$keys") || exit; new=$keys.$mark; unset TZ;
+    receive keys seconds options key;
+    cd && keys=$(realpath -e "$keys") || exit; new=$keys.$marker; unset TZ;
     ours="^restrict,.* warrener-copy-";
     rewrite() (
         flock -w 30 9 || fail "$keys is locked";
-        now=$(date +%s); gone="/$ours[0-9]*-$mark\$/d";
+        now=$(date +%s); gone="/$ours[0-9]*-$marker\$/d";
         for old in $(sed -n "s/$ours\([0-9]*\)-[0-9a-f]*\$/\1/p" "$keys"); do
             [ "$old" -lt "$now" ] && gone="$gone;/$ours$old-[0-9a-f]*\$/d";
         done;
@@ -56,36 +56,36 @@ _AUTHORIZE_SCRIPT: Final = r"""
         rm -f "$new"; exit 1;
     ) 9>>"$keys.warrener-lock";
     trap "rewrite >/dev/null 2>&1" EXIT;
-    end=$(($(date +%s) + seconds));
-    rewrite "restrict,expiry-time=\"$(date -d "@$end" +%Y%m%d%H%M%S)\",$options $key warrener-copy-$end-$mark" || exit;
-    say admitted; timeout "$seconds" cat;
+    end=$(($(date +%s) + seconds)); label=warrener-copy-$end-$marker;
+    rewrite "restrict,expiry-time=\"$(date -d "@$end" +%Y%m%d%H%M%S)\",$options $key $label" || exit;
+    reply authorized; timeout "$seconds" cat;
 """
 _FETCH_SCRIPT: Final = """
-    hear part most user host port known;
+    receive part limit user host port known;
     own=$(mktemp -d) && cd "$own" || exit; clean() { rm -rf "$own"; }; trap clean EXIT;
     echo "source $known" >known && ssh-keygen -q -t ed25519 -N "" -C "" -f key </dev/null || exit;
-    say "$(cat key.pub)"; set -- $SSH_CONNECTION; say "$3" $(hostname -I 2>/dev/null); hear admitted;
+    reply "$(cat key.pub)"; set -- $SSH_CONNECTION; reply "$3" $(hostname -I 2>/dev/null); receive source_marker;
     rm -f "$part"; umask 077; set -C; exec 3<&0 4>"$part";
     ssh -F /dev/null -anxT -i key -o IdentitiesOnly=yes -o IdentityAgent=none -o BatchMode=yes
         -o PreferredAuthentications=publickey -o StrictHostKeyChecking=yes -o HostKeyAlias=source
         -o UserKnownHostsFile=known -o GlobalKnownHostsFile=/dev/null -o LogLevel=ERROR
         -o ConnectTimeout=15 -o ServerAliveInterval=15 -l "$user" -p "$port" -- "$host" false |
-    head -c "$most" | {
-        until [ "$line" = "$admitted" ]; do hear line; done; cd /; clean; say begun;
-        while hear size <&3; [ "$size" -gt 0 ]; do head -c "$size" >&4 && say written || exit; done;
-        sync "$part" && sum=$(sha256sum <"$part") && say "${sum%% *}";
+    head -c "$limit" | {
+        until [ "$line" = "$source_marker" ]; do receive line; done; cd /; clean; reply started;
+        while receive size <&3; [ "$size" -gt 0 ]; do head -c "$size" >&4 && reply written || exit; done;
+        sync "$part" && sum=$(sha256sum <"$part") && reply "${sum%% *}";
     };
 """
 
 
-class DirectCopier:
+class SingleUseKeyCopier(DirectCopier):
     """Copies files directly between the hosts in `WARRENER_STAGE_DIRECT`.
 
     Each entry of `allowed` is `host`, or `host/path` to give the path of the host's authorized keys file.
     """
 
     def __init__(self, hosts: SshConnectionPool, allowed: Sequence[str]) -> None:
-        self._hosts = hosts
+        super().__init__(hosts, allowed)
         named = (text.partition("/") for text in allowed)
         self._keys = {host.lower(): f"/{path}" if path else _DEFAULT_AUTHORIZED_KEYS for host, _, path in named}
         self._semaphores: dict[SshHost, asyncio.Semaphore] = defaultdict(
@@ -94,20 +94,15 @@ class DirectCopier:
         self._failed: dict[tuple[SshHost, SshHost], tuple[float, str]] = {}
         """For each (destination, source) pair whose login failed: when its cooldown ends, and the error."""
 
-    def can_copy(self, source: SftpLocation, to: SftpLocation) -> bool:
+    def can_copy(self, source: SshLocation, to: SshLocation) -> bool:
         return source.ssh_host != to.ssh_host and source.host_name in self._keys and to.host_name in self._keys
 
-    async def copy(self, source: SftpLocation, to: SftpLocation, size_bytes: int, sha256: str) -> None:
-        """Make the destination host fetch a file, and verify its checksum.
-
-        Raises:
-            UnavailableError: If the copy fails. A partial file may remain at the destination.
-        """
+    async def copy(self, source: SshLocation, to: SshLocation, size_bytes: int, sha256: str) -> None:
         async with self._semaphores[to.ssh_host]:
             until_s, reason = self._failed.get((to.ssh_host, source.ssh_host), (0.0, ""))
             if time.monotonic() < until_s:
                 raise UnavailableError(reason)
-            async with open_script_session(self._hosts, to.ssh_host, _FETCH_SCRIPT) as destination_session:
+            async with open_script_session(self.hosts, to.ssh_host, _FETCH_SCRIPT) as destination_session:
                 await destination_session.send_values(
                     to.path, size_bytes + MAX_BANNER_BYTES, *await self._get_login_details(source.ssh_host)
                 )
@@ -122,26 +117,26 @@ class DirectCopier:
 
     async def _get_login_details(self, host: SshHost) -> Sequence[object]:
         """Return the user, host name, port and host key of the worker's own connection to a host."""
-        connection = await self._hosts.get_connection(host)
+        connection = await self.hosts.get_connection(host)
         key = connection.get_server_host_key()
         if key is None:
             raise UnavailableError(f"{host[0]} did not present a host key")
         host_key = f"{key.get_algorithm()} {b64encode(key.public_data).decode()}"
         return *map(connection.get_extra_info, ("username", "host", "port")), host_key
 
-    async def _log_in(self, destination_session: ScriptSession, source: SftpLocation, to: SshHost) -> None:
+    async def _log_in(self, destination_session: ScriptSession, source: SshLocation, to: SshHost) -> None:
         """Authorize the destination's key on the source host, only for the duration of the login."""
         key = (await destination_session.expect_reply("ssh-ed25519 [A-Za-z0-9+/]{68}"))[0]
         addresses = (await destination_session.expect_reply(".*"))[0].split()
-        reached = (await self._hosts.get_connection(to)).get_extra_info("peername") or ("",)
-        async with open_script_session(self._hosts, source.ssh_host, _AUTHORIZE_SCRIPT) as source_session:
+        reached = (await self.hosts.get_connection(to)).get_extra_info("peername") or ("",)
+        async with open_script_session(self.hosts, source.ssh_host, _AUTHORIZE_SCRIPT) as source_session:
             options = _build_from_option(addresses, reached[0]) + _build_command_option(
                 source.path, source_session.marker
             )
             await source_session.send_values(self._keys[source.host_name], _KEY_TTL_S, options, key)
-            await source_session.expect_reply("admitted")
+            await source_session.expect_reply("authorized")
             await destination_session.send_values(source_session.marker)
-            await destination_session.expect_reply("begun", timeout_s=_KEY_TTL_S)
+            await destination_session.expect_reply("started", timeout_s=_KEY_TTL_S)
 
 
 def _build_from_option(addresses: Sequence[str], reached: str) -> str:

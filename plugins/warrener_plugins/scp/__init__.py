@@ -1,0 +1,1 @@
+"""Transfers that run shell scripts on SSH hosts: `scp:` URLs, and direct copies from one host to another."""

@@ -1,0 +1,186 @@
+"""Copies a whole directory, or the files that match a pattern, from one transfer to another.
+
+Files are first written to a hidden staging directory. A new directory is then renamed into place as a whole. If the
+directory already exists, its files are replaced one by one after all of them have arrived, and its other content is
+kept.
+
+The name of the staging directory is derived from the manifest. A retry of an interrupted transfer therefore finds it
+and transfers only the missing files. If the source has changed in the meantime, the transfer starts over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+import structlog
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.transfers.base import (
+    RETRY_DELAYS_S,
+    DirectoryTransfer,
+    Manifest,
+    ManifestEntry,
+    TransferInterruptedError,
+    TransferObserver,
+    TransferredFile,
+)
+from warrener.transfers.directories import get_base_dir, join_location
+from warrener.transfers.receiver import build_no_space_error
+
+log = structlog.get_logger(__name__)
+
+MAX_CONCURRENT_FILES: Final = 8
+"""The maximum number of files of one directory that are transferred concurrently."""
+
+
+async def transfer_directory(
+    reader: DirectoryTransfer,
+    source: str,
+    writer: DirectoryTransfer,
+    to: str,
+    *,
+    owner: str,
+    expect: Callable[[int], None],
+    observer: TransferObserver,
+) -> Sequence[TransferredFile]:
+    """Transfer the files that `source` matches to the directory `to`.
+
+    If a host becomes unreachable during the transfer, the transfer waits for it and resumes.
+
+    Args:
+        reader: The transfer for `source`.
+        source: A directory, or a location with wildcards.
+        writer: The transfer for `to`.
+        to: The destination directory.
+        owner: Distinguishes this transfer from others to the same directory.
+        expect: Called at most once, with the number of bytes that will be transferred.
+        observer: Wraps each source file, for example to report progress.
+
+    Returns:
+        The files, with paths relative to `to`.
+
+    Raises:
+        TaskFailedError: If the transfer fails.
+    """
+    copy = _DirectoryCopy(reader, await _load_manifest(reader, source), writer, to, owner, observer)
+    await writer.has_directory(to)  # Fail immediately if the host is unreachable from the start.
+    for delay_s in RETRY_DELAYS_S:
+        try:
+            return await copy.run(expect)
+        except TransferInterruptedError as error:
+            log.info("directory transfer interrupted, retrying", source=source, to=to, reason=str(error))
+            await asyncio.sleep(delay_s)
+            expect = _ignore_expected_size
+    return await copy.run(expect)
+
+
+def _ignore_expected_size(_size_bytes: int) -> None:
+    """Do nothing. The expected size has already been reported by the first try."""
+
+
+async def _load_manifest(reader: DirectoryTransfer, source: str) -> Manifest:
+    """Return the manifest of a source, with checksums from its host if it is remote."""
+    manifest = await reader.build_manifest(source)
+    if not reader.is_remote:
+        return manifest
+    checksums = await reader.compute_checksums(manifest.directory, [file.path for file in manifest.files])
+    files = (replace(file, sha256=checksum) for file, checksum in zip(manifest.files, checksums, strict=True))
+    return replace(manifest, files=tuple(files))
+
+
+@dataclass(frozen=True, slots=True)
+class _DirectoryCopy:
+    """Copies the files of a manifest to the directory `to`."""
+
+    reader: DirectoryTransfer
+    manifest: Manifest
+    writer: DirectoryTransfer
+    to: str
+    owner: str
+    observer: TransferObserver
+
+    async def run(self, expect: Callable[[int], None]) -> Sequence[TransferredFile]:
+        """Transfer the missing files, and commit the staging directory."""
+        exists = await self.writer.has_directory(self.to)
+        staging_dir = join_location(self.to if exists else get_base_dir(self.to.rstrip("/")), self._get_staging_name())
+        unchanged = await self._find_unchanged_files() if exists else {}
+        changed = [file for file in self.manifest.files if file.path not in unchanged]
+        staged = await self._find_staged_files(changed, staging_dir)
+        missing = [file for file in changed if file.path not in staged]
+        missing_bytes = sum(file.size_bytes for file in missing)
+        expect(missing_bytes)
+        free_bytes = await self.writer.get_free_bytes(self.to) if missing else None
+        if free_bytes is not None and missing_bytes > free_bytes:
+            raise build_no_space_error(self.manifest.directory, self.to, free_bytes, missing_bytes)
+        staged |= await self._stage_files(missing, staging_dir)
+        if staged or not exists:
+            await self.writer.commit_directory(staging_dir, self.to, list(staged.values()))
+        files = unchanged | staged
+        return [files[file.path] for file in self.manifest.files]
+
+    def _get_staging_name(self) -> str:
+        digest = hashlib.sha256(f"{self.owner} {self.to}\n{self.manifest.directory}\n".encode())
+        for file in self.manifest.files:
+            digest.update(f"{file.path}\n{file.size_bytes} {file.mtime_s} {file.sha256}\n".encode())
+        return f".{digest.hexdigest()[:16]}.part/"
+
+    async def _find_unchanged_files(self) -> dict[str, TransferredFile]:
+        """Return the files that already exist at the destination with identical content."""
+        paths = [file.path for file in self.manifest.files]
+        checksums = dict(zip(paths, await self.writer.compute_checksums(self.to, paths), strict=True))
+        existing = [file for file in self.manifest.files if checksums[file.path] is not None]
+        files = await _add_checksums(existing, (self.reader, self.manifest.directory))
+        return {path: file for path, file in files.items() if file.sha256 == checksums[path]}
+
+    async def _find_staged_files(self, files: Sequence[ManifestEntry], staging_dir: str) -> dict[str, TransferredFile]:
+        """Return the files that an earlier try completed, which are those with the size and mtime of their source."""
+        if not await self.writer.has_directory(staging_dir):
+            return {}
+        listed = (await self.writer.build_manifest(staging_dir)).files
+        existing = {(file.path, file.size_bytes, file.mtime_s) for file in listed}
+        complete = [file for file in files if (file.path, file.size_bytes, file.mtime_s) in existing]
+        return await _add_checksums(complete, (self.writer, staging_dir), (self.reader, self.manifest.directory))
+
+    async def _stage_files(self, files: Sequence[ManifestEntry], staging_dir: str) -> dict[str, TransferredFile]:
+        """Transfer files concurrently. The first failure cancels the other transfers and is raised."""
+        staged: dict[str, TransferredFile] = {}
+        remaining = iter(files)
+
+        async def stage_remaining() -> None:
+            for file in remaining:
+                async with self.reader.open(join_location(self.manifest.directory, file.path)) as source:
+                    if (source.size_bytes, source.mtime_s) != (file.size_bytes, file.mtime_s):
+                        raise TaskFailedError(
+                            FailureCause.STAGE, f"cannot stage {source.name}: it has changed since it was listed"
+                        )
+                    stored = await self.writer.store_staged(
+                        self.observer(replace(source, sha256=file.sha256)), join_location(staging_dir, file.path)
+                    )
+                staged[file.path] = replace(stored, path=file.path)
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(min(MAX_CONCURRENT_FILES, len(files))):
+                    group.create_task(stage_remaining())
+        except BaseExceptionGroup as failures:
+            raise failures.exceptions[0] from failures.exceptions[0].__cause__
+        return staged
+
+
+async def _add_checksums(
+    files: Sequence[ManifestEntry], *copies: tuple[DirectoryTransfer, str]
+) -> dict[str, TransferredFile]:
+    """Add missing checksums by querying each copy of a directory in turn. Files that still have none are omitted."""
+    checksums = {file.path: file.sha256 for file in files}
+    for transfer, directory in copies:
+        unknown = [path for path, checksum in checksums.items() if checksum is None]
+        checksums |= dict(zip(unknown, await transfer.compute_checksums(directory, unknown), strict=True))
+    return {
+        file.path: TransferredFile(file.path, file.size_bytes, checksum)
+        for file in files
+        if (checksum := checksums[file.path]) is not None
+    }

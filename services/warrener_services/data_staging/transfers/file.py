@@ -1,0 +1,338 @@
+"""Access to local files for staging: the files of a run, and those that `file:` URLs name.
+
+A `file:` transfer copies between a run directory and the directories in `WARRENER_STAGE_ROOTS`:
+
+    file:relative/path      relative to the first root
+    file:/absolute/path     below any root; sources may also be in the site's environments or the run directory
+    file:///absolute/path   the same as above
+
+A root with the prefix `ro:` is read-only. Percent escapes are decoded (`%20` is a space), but `?` and `#` are ordinary
+characters.
+
+Warrener's own state, keys and secrets stay inaccessible even if they are inside a root. `warrener up` can therefore be
+started in a home directory without exposing the keys below it.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import stat
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Self
+from urllib.parse import unquote
+
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.posix import normalize_path
+from warrener.fs.safe_io import sync_filesystem
+from warrener.fs.site import SiteLayout
+from warrener.fs.threads import acquire_in_thread, run_in_thread
+from warrener.transfers.base import (
+    DirectoryTransfer,
+    FileStatus,
+    Manifest,
+    SourceFile,
+    TransferContext,
+    TransferredFile,
+)
+from warrener.transfers.directories import (
+    PLACEHOLDER_NAME,
+    DirectoryEntry,
+    get_base_dir,
+    get_entry_kind,
+    join_location,
+    list_matching_files,
+)
+from warrener.transfers.paths import (
+    READ_ONLY_PREFIX,
+    ConfinedPath,
+    confine_path,
+    find_containing_root,
+    open_parent_dir,
+    open_source,
+)
+from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
+
+
+class LocalTransfer(DirectoryTransfer):
+    """The base class for files on this host. Subclasses define how a location maps to a path."""
+
+    is_remote = False
+
+    @abstractmethod
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
+        """Resolve a location to a file. Raises `TaskFailedError` with the cause `REJECTED` if it is not allowed."""
+
+    def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
+        return open_local_source(self.resolve(location), location)
+
+    async def store(self, source: SourceFile, location: str) -> TransferredFile:
+        return await receive_file(source, self.resolve(location, writing=True))
+
+    async def store_staged(self, source: SourceFile, location: str) -> TransferredFile:
+        return await receive_file(source, self.resolve(location, writing=True), staged=True)
+
+    async def stat(self, location: str) -> FileStatus | None:
+        found = await run_in_thread(_stat, self.resolve(location))
+        if found is None:
+            return None
+        return FileStatus(stat.S_ISDIR(found.st_mode), found.st_size, str(found.st_mtime_ns))
+
+    async def build_manifest(self, location: str) -> Manifest:
+        directory = get_base_dir(location)
+        try:
+            return Manifest(directory, await list_matching_files(partial(self._list_directory, directory), location))
+        except OSError as error:
+            raise build_transfer_error(
+                _set_error_path(error, self.resolve(directory + PLACEHOLDER_NAME).path.parent), location, None
+            ) from error
+
+    async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
+        return [await run_in_thread(compute_sha256, self.resolve(join_location(directory, path))) for path in paths]
+
+    async def has_directory(self, directory: str) -> bool:
+        return await run_in_thread(_is_directory, self.resolve(directory + PLACEHOLDER_NAME, writing=True))
+
+    async def get_free_bytes(self, directory: str) -> int | None:
+        return await run_in_thread(_get_free_bytes, self.resolve(directory + PLACEHOLDER_NAME, writing=True))
+
+    async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
+        staging = self.resolve(staging_dir + PLACEHOLDER_NAME, writing=True)
+        to = self.resolve(directory + PLACEHOLDER_NAME, writing=True)
+        try:
+            await run_in_thread(_commit_directory, staging, to, [file.path for file in files])
+        except OSError as error:
+            raise build_transfer_error(error, staging_dir, to) from error
+
+    async def _list_directory(self, directory: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
+        return await run_in_thread(
+            _scan_directory, self.resolve(join_location(directory, path + PLACEHOLDER_NAME)), maximum
+        )
+
+
+class RunDirectory(LocalTransfer):
+    """The files of one run. Locations are paths relative to the run directory."""
+
+    def __init__(self, site: SiteLayout, directory: Path) -> None:
+        # The root is the directory of all runs, because a job could replace its run directory with a symlink.
+        self.directory = ConfinedPath(site.runs_dir, directory.relative_to(site.runs_dir).parts)
+
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - all files are writable
+        return self.directory.join(location)
+
+    def normalize_destination(self, location: str) -> str:
+        return normalize_path(location)
+
+
+@dataclass(frozen=True)
+class FileTransfer(LocalTransfer):
+    """Accesses the file systems that are mounted on this host, through `file:` URLs.
+
+    Attributes:
+        readable: The roots that may be read.
+        writable: The roots that may also be written.
+        forbidden: Warrener's own directories, with symlinks resolved. They are inaccessible even inside a root.
+        site_dirs: The directories that may be read although they are part of the site, which is forbidden.
+    """
+
+    readable: tuple[Path, ...]
+    writable: tuple[Path, ...]
+    forbidden: tuple[Path, ...]
+    site_dirs: tuple[ConfinedPath, ...]
+
+    @classmethod
+    def from_context(cls, context: TransferContext) -> Self:
+        settings = context.settings
+        own_dirs = (settings.state, settings.site_dir, settings.keys_dir, settings.secrets_dir, settings.ssh_dir)
+        forbidden = tuple(directory.resolve() for directory in own_dirs)
+        readable = tuple(Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/") for root in settings.stage_roots)
+        for root in readable:
+            _validate_root(root.resolve(), forbidden)
+        writable = tuple(root for root in readable if root in settings.stage_roots)
+        environments = ConfinedPath(SiteLayout(settings.site, settings.site_dir).environments_dir, ())
+        return cls(readable, writable, forbidden, (environments,))
+
+    @classmethod
+    def validate_url(cls, url: str) -> None:
+        host = _split_file_url(url)[0]
+        if host and "{{" not in host:
+            raise ValueError(f"{url[:80]} refers to the host {host[:40]!r}; write file:{host[:40]}/… or file:/path")
+
+    def for_run(self, run_dir: ConfinedPath) -> FileTransfer:
+        return replace(self, site_dirs=(*self.site_dirs, run_dir))
+
+    def normalize_destination(self, location: str) -> str:
+        file = self.resolve(location + PLACEHOLDER_NAME if location.endswith("/") else location, writing=True)
+        path = file.root.resolve().joinpath(*file.names)
+        return f"file:{path.parent if location.endswith('/') else path}"
+
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
+        host, path = _split_file_url(location)
+        if host:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"{location} names the host {host!r}, but a file: URL cannot have a host; write file:/path",
+            )
+        for directory in () if writing else self.site_dirs:
+            file = find_containing_root([directory.root], path)
+            if file is not None and file.names[: len(directory.names)] == directory.names:
+                return file
+        roots = self.writable if writing else self.readable
+        file = confine_path(roots[0], path) if roots and not path.startswith("/") else find_containing_root(roots, path)
+        if file is None:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"{location} is outside the directories that staging may {'write' if writing else 'read'} "
+                f"({', '.join(map(str, roots)) or 'none'}): "
+                "add its directory to the worker's WARRENER_STAGE_ROOTS, or use another URL scheme",
+            )
+        resolved = file.root.resolve().joinpath(*file.names)
+        if any(resolved.is_relative_to(directory) for directory in self.forbidden):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"{file} is in one of Warrener's own directories, which staging cannot read or write",
+            )
+        return file
+
+
+def _split_file_url(url: str) -> tuple[str, str]:
+    """Return the host of a `file:` URL, which is empty for this host, and its decoded path."""
+    host, path = "", url.partition(":")[2]
+    if path.startswith("//"):
+        host, slash, rest = path[2:].partition("/")
+        path = slash + rest
+    return "" if host == "localhost" else host, unquote(path)
+
+
+def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:
+    if path == Path("/"):
+        raise InvalidSettingsError(
+            "WARRENER_STAGE_ROOTS names /, which would expose every file: list only the data directories"
+        )
+    for directory in forbidden:
+        if path.is_relative_to(directory):
+            raise InvalidSettingsError(
+                f"WARRENER_STAGE_ROOTS names {path}, which is inside {directory}, "
+                "where Warrener keeps its own files. Choose a directory outside it"
+            )
+    if not path.is_dir():
+        raise InvalidSettingsError(
+            f"WARRENER_STAGE_ROOTS names {path}, which is not a directory: create or mount it, or correct the path"
+        )
+
+
+@asynccontextmanager
+async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | None = None) -> AsyncIterator[SourceFile]:
+    """Open a local file as a source. `name` and `to` are only used in messages."""
+    try:
+        async with acquire_in_thread(lambda: open_source(file), os.close) as descriptor:
+            file_stat = os.fstat(descriptor)
+            yield SourceFile(
+                name,
+                partial(_iter_chunks, descriptor),
+                size_bytes=file_stat.st_size,
+                stored_bytes=file_stat.st_blocks * 512,
+                mode=file_stat.st_mode & 0o777 | 0o600,  # Scripts stay executable, and the owner can replace them.
+                mtime_s=int(file_stat.st_mtime),
+            )
+    except OSError as error:
+        raise build_transfer_error(_set_error_path(error, file.path), name, to) from error
+
+
+def _set_error_path(error: OSError, path: Path) -> OSError:
+    """Put the full path into an error that names a file, because a relative name would be ambiguous."""
+    if error.filename is not None:
+        error.filename = str(path)
+    return error
+
+
+async def _iter_chunks(file: int, start: int) -> AsyncIterator[bytes]:
+    os.lseek(file, start, os.SEEK_SET)
+    while chunk := await run_in_thread(os.read, file, CHUNK_BYTES):
+        yield chunk
+
+
+def _join_confined(directory: ConfinedPath, path: str) -> ConfinedPath:
+    return ConfinedPath(directory.root, (*directory.names[:-1], *path.split("/")))
+
+
+def _scan_directory(directory: ConfinedPath, maximum: int) -> list[DirectoryEntry]:
+    with open_parent_dir(directory) as descriptor, os.scandir(descriptor) as entries:
+        return [_build_entry(entry) for entry in islice(entries, maximum)]
+
+
+def _build_entry(entry: os.DirEntry[str]) -> DirectoryEntry:
+    file_stat = entry.stat(follow_symlinks=False)
+    return DirectoryEntry(entry.name, get_entry_kind(file_stat.st_mode), file_stat.st_size, int(file_stat.st_mtime))
+
+
+def compute_sha256(file: ConfinedPath) -> str | None:
+    """Return the SHA-256 digest of a file, or `None` if it cannot be opened."""
+    try:
+        descriptor = open_source(file)
+    except (OSError, TaskFailedError):
+        return None
+    with os.fdopen(descriptor, "rb") as opened:
+        return hashlib.file_digest(opened, "sha256").hexdigest()
+
+
+def _stat(file: ConfinedPath) -> os.stat_result | None:
+    try:
+        with open_parent_dir(file) as directory:
+            return os.stat(file.name, dir_fd=directory, follow_symlinks=False)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def _is_directory(directory: ConfinedPath) -> bool:
+    try:
+        with open_parent_dir(directory):
+            return True
+    except FileNotFoundError:
+        return False
+
+
+def _get_free_bytes(directory: ConfinedPath) -> int | None:
+    """Return the free space for a directory, using its nearest existing ancestor if it does not exist."""
+    for depth in range(len(directory.names) - 1, -1, -1):
+        with (
+            suppress(FileNotFoundError),
+            open_parent_dir(ConfinedPath(directory.root, (*directory.names[:depth], PLACEHOLDER_NAME))) as dir_fd,
+        ):
+            disk_stats = os.fstatvfs(dir_fd)
+            return disk_stats.f_bavail * disk_stats.f_frsize
+    return None
+
+
+def _commit_directory(staging: ConfinedPath, directory: ConfinedPath, paths: Sequence[str]) -> None:
+    """Rename the staging directory if the destination does not exist, or else move its files one by one."""
+    old, new = (ConfinedPath(confined.root, confined.names[:-1]) for confined in (staging, directory))
+    with open_parent_dir(staging, create=True) as dir_fd:
+        sync_filesystem(dir_fd)
+    if new.names and old.names[:-1] == new.names[:-1]:
+        with open_parent_dir(old) as parent_fd:
+            try:
+                os.rename(old.name, new.name, src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
+            except OSError as error:
+                if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
+                    raise
+            else:
+                os.fsync(parent_fd)
+                return
+    directories = {""}
+    for path in paths:
+        source, to = _join_confined(staging, path), _join_confined(directory, path)
+        with open_parent_dir(source) as source_fd, open_parent_dir(to, create=True) as dir_fd:
+            os.rename(source.name, to.name, src_dir_fd=source_fd, dst_dir_fd=dir_fd)
+        directories |= {"/".join(path.split("/")[:depth]) + "/" for depth in range(1, path.count("/") + 1)}
+    for inner in sorted(directories, key=len, reverse=True):
+        empty = ConfinedPath(staging.root, (*staging.names[:-1], *filter(None, inner.split("/"))))
+        with suppress(OSError), open_parent_dir(empty) as parent_fd:
+            os.rmdir(empty.name, dir_fd=parent_fd)

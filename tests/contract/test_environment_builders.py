@@ -1,0 +1,87 @@
+"""Runs the conformance suite against the venv builder with each installer, and against a builder without Python."""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.plugins import register_plugin
+from warrener.config.settings import SiteSettings
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.ids import InstanceId, RunId
+from warrener.core.kinds import TaskKind
+from warrener.environments.base import BuildContext, BuildPlan, EnvironmentBuilder, EnvironmentRequest
+from warrener.messages.dispatches import Dispatch
+from warrener.worker.executor import Assignment
+from warrener.worker.startup import get_site
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.spec.kinds import JobSpec
+from warrener_plugins.testing.environment_builders import BuilderCase, EnvironmentBuilderSuite
+from warrener_services.env_setup.executor import EnvExecutor
+
+
+@pytest.mark.integration
+class TestVenv(EnvironmentBuilderSuite):
+    @pytest.fixture(params=["uv", "pip"])
+    def case(self, request: pytest.FixtureRequest, tmp_path: Path) -> BuilderCase:
+        return BuilderCase(
+            EnvironmentRequest("venv", ("six==1.16.0",)),
+            check_command=["python", "-c", "import six"],
+            failing_requirement=f"missing @ file://{tmp_path}/missing",
+            settings={"venv_installer": request.param},
+        )
+
+
+class LinkBuilder(EnvironmentBuilder):
+    """Links programs of the host into `bin`. Its requirements, such as `host::true`, are not valid for pip."""
+
+    @classmethod
+    def validate_requirement(cls, requirement: str) -> None:
+        if not re.fullmatch("host::[a-z]+", requirement):
+            raise ValueError("write host::PROGRAM")
+
+    async def plan(self, request: EnvironmentRequest) -> BuildPlan:
+        async def install(build: BuildContext) -> None:
+            await build.run(["sh", "-c", "mkdir bin && env > variables"])
+            for requirement in request.requirements:
+                program = f"/bin/{requirement.removeprefix('host::')}"
+                await build.run(["sh", "-c", 'test -x "$0" && ln -s "$0" bin', program])
+
+        return BuildPlan(sys.platform, install)
+
+
+class TestThirdPartyBuilder(EnvironmentBuilderSuite):
+    @pytest.fixture
+    def case(self, monkeypatch: pytest.MonkeyPatch) -> BuilderCase:
+        register_plugin(monkeypatch, "warrener.environment_builders", "links", f"{__name__}:LinkBuilder")
+        return BuilderCase(EnvironmentRequest("links", ("host::true",)), ["true"], "host::missing")
+
+    async def test_workflow_is_validated_with_builders_own_syntax(self, case: BuilderCase) -> None:
+        load_workflow("workflow: w\ntasks: {t: {env: {manager: links, requirements: ['host::true']}}}")
+        with pytest.raises(InvalidWorkflowError, match=r"requirements\[0\]: write host::PROGRAM"):
+            load_workflow("workflow: w\ntasks: {t: {env: {manager: links, requirements: [numpy]}}}")
+
+    async def test_task_builds_environment_for_jobs_without_exposing_settings(
+        self, case: BuilderCase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setenv("WARRENER_BROKER", "amqp://u:s3cr3t@h/")
+        settings = SiteSettings(state=tmp_path)
+        dispatch = Dispatch(
+            run=RunId("0123456789abcdef"),
+            n=0,
+            attempt=1,
+            task_name="env",
+            workflow="w",
+            task_kind=TaskKind.ENV,
+            body={"manager": "links", "requirements": ["host::true"]},
+        )
+        assignment = Assignment(dispatch, get_site(settings), "", InstanceId("b"), None, lambda *_: None)
+        output = await EnvExecutor(settings).execute(assignment)
+        assert (output["python"], output["site_packages"]) == (None, None)
+        assert JobSpec.model_validate({"argv": ["true"], "environment": output}).environment.path == output["path"]
+        variables = Path(output["path"], "variables").read_text()
+        assert "PATH=" in variables
+        assert "s3cr3t" not in variables

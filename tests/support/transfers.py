@@ -1,0 +1,38 @@
+"""Creates transfers for tests, and copies single files with them as the `data_staging` service does."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from warrener.config.settings import SiteSettings
+from warrener.fs.site import SiteLayout
+from warrener.transfers.base import Transfer, TransferredFile, WritableTransfer
+from warrener_services.data_staging.transfers.file import RunDirectory
+from warrener_services.data_staging.transfers.registry import TransferRegistry
+
+
+def open_transfers(site: SiteLayout, **settings: object) -> TransferRegistry:
+    """Return the transfers of a worker at a site. `settings` holds further worker settings, by field name."""
+    return TransferRegistry(SiteSettings.model_validate({"state": site.root, "site_root": site.root, **settings}))
+
+
+async def fetch_file(transfer: Transfer, url: str, to: Path, *, sha256: str | None = None) -> TransferredFile:
+    """Copy a file to a path in a run directory."""
+    run, path = _split_run_path(to)
+    async with transfer.for_run(run.directory).open(url) as source:
+        return await run.store(replace(source, sha256=sha256), path)
+
+
+async def deliver_file(transfer: Transfer, file: Path, url: str) -> TransferredFile:
+    """Copy a file from a run directory to a URL."""
+    assert isinstance(transfer, WritableTransfer)
+    run, path = _split_run_path(file)
+    async with run.open(path) as source:
+        return await transfer.store(source, url)
+
+
+def _split_run_path(path: Path) -> tuple[RunDirectory, str]:
+    root, _, rest = str(path).rpartition("/runs/")
+    run, _, relative = rest.partition("/")
+    return RunDirectory(SiteLayout("here", Path(root)), Path(root, "runs", run)), relative
