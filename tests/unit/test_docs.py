@@ -173,7 +173,7 @@ def test_relative_links_resolve(page: Path) -> None:
 def test_paths_in_architecture_and_extending_pages_exist() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
-    shown_only = {"transfers/s3.py", "gateway/pages/", "warrener_services/"}
+    shown_only = {"gateway/pages/", "warrener_services/"}
     for page in ("architecture.md", "extending.md"):
         named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
         paths = [ROOT / places[place] / rest for place, rest in named if rest not in shown_only]
