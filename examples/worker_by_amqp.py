@@ -99,7 +99,8 @@ class Worker:
             function = FUNCTIONS[call["function"]]
             reported = {"outcome": "succeeded", "output": function(**call.get("args", {}))}
         except Exception as error:  # noqa: BLE001 - Any error fails the task.
-            reported = {"outcome": "failed", "cause": "error", "message": f"{type(error).__name__}: {error}"}
+            cause = "error" if call["function"] in FUNCTIONS else "rejected"  # A rejected task is not retried.
+            reported = {"outcome": "failed", "cause": cause, "message": f"{type(error).__name__}: {error}"}
         await self.ask(dispatch, "reports/1", reports=[held | reported])
         del self.held[tuple(ref(dispatch).values())]
 

@@ -114,8 +114,8 @@ async def test_cache_key_describes_inputs_that_next_attempt_sees(tmp_path):
     worker.run_dir.mkdir(parents=True)
     (worker.run_dir / "count").write_text("")
     background_job = {"digest": ["count"], "fast": False}
-    before = await worker.executor.execute(worker.make_assignment(errand=background_job))
+    before = await worker.executor.execute(worker.make_assignment(cache_attempt=background_job))
     await worker.executor.execute(
         worker.make_assignment("echo x >>count", inputs=["count"], outputs=["count"], attempt=2)
     )
-    assert await worker.executor.execute(worker.make_assignment(errand=background_job, attempt=3)) == before
+    assert await worker.executor.execute(worker.make_assignment(cache_attempt=background_job, attempt=3)) == before

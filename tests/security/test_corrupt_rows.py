@@ -19,6 +19,10 @@ from warrener_services.gateway.queries.runs import build_run_detail, find_run
 DAMAGES = (
     "policy = 'broken'",
     "policy = '[]'",
+    "flags = 'many'",
+    "base_urgency = '[1]'",
+    "wait_type = 'unknown'",
+    "wait_state = '{'",
     """policy = '{"lease_s": "long"}'""",
     "spec = '{'",
     "spec = '[1]'",

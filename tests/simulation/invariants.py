@@ -21,10 +21,9 @@ from tests.simulation.trace import Trace
 from tests.support import reference_joins
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TRANSITIONS, TaskState, Transition
+from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TRANSITIONS, TaskFlag, TaskState, Transition
 from warrener.scheduling.graph import find_downstream
 from warrener.worker.models import WorkerIdentity
-from warrener_services.scheduler.lifecycle.successors import AWAITING_APPROVAL_MESSAGE
 
 MANUAL_OUTPUT = {"v": 0}
 """The output that the operator supplies when skipping a task."""
@@ -295,10 +294,10 @@ class InvariantChecker:
             bad = [task for task in own_ends if task.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED)]
             name, state = f"{run}/{n}", own[n].state
             may_need_approval = (
-                '"approve"' in own[n].policy and own[n].cause != "approved"
+                '"approve"' in own[n].policy and not own[n].flags & TaskFlag.APPROVED
             )  # A map that runs again needs a new approval before it gets a new list.
             if is_open != (state is TaskState.DEFERRED) and (
-                is_open or not (may_need_approval or own[n].cause == "awaits")
+                is_open or not (may_need_approval or own[n].wait_type == "awaits")
             ):
                 self._violate(f"the map {name} is {state}, and its items are {'open' if is_open else 'closed'}")
             if is_open and (made, ended, failed) != (len(items), len(over), len(bad)):
@@ -324,7 +323,7 @@ class InvariantChecker:
             return
         if task.state is TaskState.FAILED and task.cause == "error" and not task.attempt:
             return  # The task's row was corrupted while it waited.
-        if task.state is TaskState.SKIPPED and task.cause == "requested":
+        if task.state is TaskState.SKIPPED and task.cause in ("requested", "removed"):
             return  # The operator or the task's map has skipped it.
         known = [edge for edge in edges if edge is not None]
         decided_eagerly = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
@@ -363,15 +362,11 @@ class InvariantChecker:
 
     def list_cache_followers(self) -> set[str]:
         """Return the runs with tasks that wait for the leader of a cache key."""
-        return {task.run for task in self._tasks.values() if (task.state, task.cause) == ("deferred", "cache")}
+        return {task.run for task in self._tasks.values() if task.wait_type == "cache"}
 
     def list_pending_approvals(self) -> list[tuple[str, str]]:
         """Return the run and the name of each task that waits for approval."""
-        return [
-            (one.run, one.name)
-            for one in self._tasks.values()
-            if (one.state, one.message) == ("deferred", AWAITING_APPROVAL_MESSAGE)
-        ]
+        return [(one.run, one.name) for one in self._tasks.values() if one.wait_type == "approval"]
 
     def add_related_runs(self, runs: set[str]) -> set[str]:
         """Return these runs, their parent runs, and all child runs of either."""

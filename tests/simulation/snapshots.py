@@ -55,6 +55,8 @@ class TaskSnapshot:
     name: str
     kind: str
     exit_code: int | None
+    wait_type: str | None
+    flags: int = field(compare=False)  # A revision can also change the flags of a finished task.
     message: str | None = field(compare=False)
 
     @property

@@ -18,12 +18,12 @@ MAKER, READER = RunId("01h8xk2m01h8xk2m"), RunId("01h8xk2m01h8xk2n")
 
 def order(run: RunId, attempt: int, /, **background_job: Any) -> Any:
     fields = {"run": run, "n": 0, "attempt": attempt, "project": "default", "run_site": None, "iteration": 0}
-    return SimpleNamespace(ref=AttemptRef(run, 0, attempt), body={"errand": background_job}, **fields)
+    return SimpleNamespace(ref=AttemptRef(run, 0, attempt), body={"cache_attempt": background_job}, **fields)
 
 
 async def test_files_replaced_by_rerun_are_cache_miss(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    errands, made, read = (
+    runner, made, read = (
         CacheAttemptRunner(site),
         site.get_run_dir(MAKER, "default"),
         site.get_run_dir(READER, "default"),
@@ -32,8 +32,8 @@ async def test_files_replaced_by_rerun_are_cache_miss(tmp_path: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
     for attempt in (1, 2):
         (made / "out").write_text(f"of attempt {attempt}")
-        await errands.record_output_digest(order(MAKER, attempt), ["out"])
+        await runner.record_output_digest(order(MAKER, attempt), ["out"])
     with pytest.raises(TaskFailedError, match="missing or have changed"):
-        await errands.run(order(READER, 1, fetch=["out"], run=MAKER, n=0, attempt=1))
-    await errands.run(order(READER, 2, fetch=["out"], run=MAKER, n=0, attempt=2))
+        await runner.run(order(READER, 1, fetch=["out"], run=MAKER, n=0, attempt=1))
+    await runner.run(order(READER, 2, fetch=["out"], run=MAKER, n=0, attempt=2))
     assert (read / "out").read_text() == "of attempt 2"

@@ -46,6 +46,11 @@ class TaskView(ResponseModel):
     started_at: UtcDatetime | None = None
     finished_at: UtcDatetime | None = None
     cause: LongString | None = None
+    wait_type: LongString | None = Field(
+        default=None,
+        description="What a deferred task is waiting for: `awaits`, `approval`, `cache` or `callback`. "
+        "It is null if the task is waiting for its map items or its child run.",
+    )
     message: LongString | None = None
     exit_code: Int64 | None = None
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")

@@ -71,8 +71,6 @@ COUNTS_AS_FAILED = frozenset({TaskState.FAILED, TaskState.EXPIRED})
 `upstream_failed` is not included, because it is only the consequence of another task's failure.
 """
 COUNTS_AS_CANCELLED = frozenset({TaskState.CANCELLED})
-HALTED_PREFIX = "halted:"
-"""The prefix added to a run's `on_failure` rule after the rule was applied. Retrying the run removes the prefix."""
 
 
 def apply_run_transition(state: RunState, transition: RunTransition) -> RunState:

@@ -62,10 +62,20 @@ class TaskFlag(IntFlag):
     OUTDATED = 1  # The task started before its run was revised. The revision takes effect when the task runs again.
     ABORTED_RUN = 2  # The task has aborted its run through `abort_on`, and the abort is still in effect.
     SURVIVES_WORKER = 4  # The attempt keeps running without its worker and without a lease, as a batch job does.
+    APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
 
 
-TAKEN_OUT = "removed from the workflow"
-"""The message of a task that was skipped because a revision removed it from its run."""
+class WaitType(StrEnum):
+    """What a deferred task is waiting for, unless that is its map items or its child run."""
+
+    AWAITS = "awaits"  # Its `awaits` conditions.
+    APPROVAL = "approval"
+    CACHE = "cache"  # A cache lookup, or the result of another task with the same cache key.
+    CALLBACK = "callback"  # The result of a task with `defer`, or of an external job.
+
+
+AWAITED_RUN_FAILED = "awaits"
+"""The cause of a task that is `upstream_failed` because a run that it awaits has failed."""
 
 
 class SkipReason(StrEnum):
@@ -75,6 +85,7 @@ class SkipReason(StrEnum):
     CASE = "case"  # Its switch selected another case.
     NEED = "need"  # A dependency ended in a state other than the required one.
     REQUESTED = "requested"  # A user skipped it.
+    REMOVED = "removed"  # A revision removed it from its run.
 
 
 S, M = TaskState, Transition

@@ -171,7 +171,15 @@ def _build_insert_edit(
 # Runs
 
 _RUN_COLUMNS = tuple(field.name for field in fields(RunRow) if field.init)
-_RUN_RULE_COLUMNS = ("final_task_count", "on_failure", "outcome", "blocked", "cancelled_by_operator", "stale_outputs")
+_RUN_RULE_COLUMNS = (
+    "final_task_count",
+    "on_failure",
+    "halted",
+    "outcome",
+    "blocked",
+    "cancelled_by_operator",
+    "stale_outputs",
+)
 _SUBMISSION_COLUMNS = ("task_class", "retry_class", "when_full", "notify")
 _CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin", "origin_max", "origin_workflow")
 _TIMER_COLUMNS = ("deadline_base_at", "not_before", "expires_at")
@@ -267,12 +275,16 @@ _TASK_CHANGES = (
     "requeues",
     "flags",
     "base_urgency",
+    "wait_type",
+    "wait_state",
+    "child_run",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
 _BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
 _FLAG_COLUMNS = ("flags", "base_urgency")
+_WAIT_COLUMNS = ("wait_type", "wait_state", "child_run")
 _SPEC_COLUMNS = (
     "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip
@@ -281,6 +293,7 @@ _TASK_ATTRIBUTES = {
     "policy": "policy.text",
     "groups": "policy.groups_text",
     "base_urgency": "base_urgency_text",
+    "wait_state": "wait_state.text",
 }
 """The attributes of `TaskRow` that hold the stored form of a column, where their names differ."""
 _get_task_change_values = attrgetter(
@@ -322,6 +335,7 @@ _TASK_EDITS = (
             ("project",),
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
+            _WAIT_COLUMNS,
             ("parent",),
         ),
     ),
@@ -341,6 +355,7 @@ _TASK_EDITS = (
             _FAILURE_COLUMNS,
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
+            _WAIT_COLUMNS,
             _SPEC_COLUMNS,
         ),
     ),

@@ -278,6 +278,7 @@ runs = Table(
     Column("paused_at", Timestamp),
     Column("final_task_count", Integer),  # The number of `finally` tasks, which start after all others have ended.
     Column("on_failure", Text),  # `stop` or `fail_fast`. NULL means that the other tasks continue.
+    Column("halted", Boolean),  # True once a failure or an abort has halted the run, until it is rerun.
     Column("outcome", Text),  # `succeeded` or `failed`, if a task sets the run's result.
     # The maximum number of concurrent tasks per group, as JSON. The key "" applies to all tasks.
     Column("groups", Text),
@@ -374,6 +375,9 @@ tasks = Table(
     Column("parent", Integer),  # The task number of the map, if this task is a map item.
     Column("flags", SmallInteger, nullable=False, server_default=text("0")),  # A combination of `TaskFlag` values.
     Column("base_urgency", Text),  # The task's own `Urgency` as JSON, while it inherits a higher one.
+    Column("wait_type", Text),  # The `WaitType` of a deferred task.
+    Column("wait_state", Text),  # A `WaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
+    Column("child_run", Text),  # The child run for which a deferred task is waiting.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),

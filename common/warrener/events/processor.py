@@ -19,6 +19,7 @@ import structlog
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.core.errors import UnavailableError, describe_error
 from warrener.core.json_utils import dump_json
+from warrener.core.task_states import WaitType
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.events import InboxItemRow, InboxItemType, WaitInterestRow, WaitRow, WakeReason
 from warrener.events.circuits import close_circuit, grant_probe, record_failure
@@ -37,7 +38,7 @@ from warrener.events.journal import (
     open_journal,
 )
 from warrener.events.result_cache import finish_leader, release_leader
-from warrener.events.topics import CACHE_WAIT, DEFERRED_WAIT, WAIT_TYPES
+from warrener.events.topics import EVENT_WAIT_TYPES
 from warrener.events.wait_changes import WaitChangeSet
 from warrener.events.waits import check_waits, end_wait
 from warrener.messages.sensors import SensorResult
@@ -52,7 +53,7 @@ class InboxHandler:
     def __init__(self, journal: EventJournal, items: Sequence[InboxItemRow]) -> None:
         self._journal, self._items = journal, items
         tasks = {item.subject for item in items if item.type in _TASK_ITEM_TYPES}
-        names = [f"{task}/{wait_type}" for task in tasks for wait_type in WAIT_TYPES]
+        names = [f"{task}/{wait_type}" for task in tasks for wait_type in EVENT_WAIT_TYPES]
         names += [item.subject for item in items if item.type == InboxItemType.WAIT]
         self._waits = WaitChangeSet(journal, journal.rows.waits.get(names).values())
         self._expected_partitions: dict[str, list[WaitInterestRow]] = {}
@@ -87,12 +88,12 @@ class InboxHandler:
             case InboxItemType.WAIT:
                 self._start_wait(item)
             case InboxItemType.STOP:
-                self._cancel_external_job(self._waits.current.get(f"{subject}/{DEFERRED_WAIT}"))
+                self._cancel_external_job(self._waits.current.get(f"{subject}/{WaitType.CALLBACK}"))
             case InboxItemType.TASK_ENDED | InboxItemType.RESULT_COMPUTED:
                 self._end_task_waits(
                     subject, **(json.loads(item.body) if item.type == InboxItemType.RESULT_COMPUTED else {})
                 )
-            case InboxItemType.RELEASED if wait := self._waits.current.get(f"{subject}/{CACHE_WAIT}"):
+            case InboxItemType.RELEASED if wait := self._waits.current.get(f"{subject}/{WaitType.CACHE}"):
                 self._waits.current[wait.name] = release_leader(journal, wait)
             case InboxItemType.PROMISE:
                 self._expected_partitions[subject] = [
@@ -147,11 +148,11 @@ class InboxHandler:
 
     def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0) -> None:
         self._expected_partitions[task] = []
-        for wait_type in WAIT_TYPES:
+        for wait_type in EVENT_WAIT_TYPES:
             wait = self._waits.current.get(f"{task}/{wait_type}")
             if wait is not None and wait.is_open and not self._cancel_external_job(wait):
                 self._waits.close(wait._replace(message=f"stopped waiting for {wait.message or 'the first check'}"))
-            elif wait is not None and wait_type == CACHE_WAIT:
+            elif wait is not None and wait_type == WaitType.CACHE:
                 finish_leader(self._journal, wait, output, attempt)
 
 

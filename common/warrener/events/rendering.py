@@ -54,7 +54,7 @@ def render_conditions(awaits: Json, context: TemplateContext, run: RunRow, eval_
         with wrap_template_errors(f"awaits[{n}].{get_condition_type(condition)}"):
             found.append(
                 {
-                    "sort": get_condition_type(condition),
+                    "type": get_condition_type(condition),
                     **condition,
                     **_render_condition(condition, context, run, budget),
                 }
@@ -178,16 +178,18 @@ def compute_cache_key(
     context: TemplateContext,
     run: RunRow,
     *,
+    inputs_digest: str | None,
     callers: Sequence[Json],
     budget: RenderBudget,
 ) -> str:
     """Compute the cache key of a task.
 
     Args:
-        unresolved_spec: The task's unresolved spec, with the digest of its input files if it has any.
+        unresolved_spec: The task's unresolved spec.
         body: The task's rendered spec.
         context: The values for the template of an explicit key.
         run: The top-level run.
+        inputs_digest: The digest of the task's input files, if it has any.
         callers: The sub-workflow tasks and items between that run and this task. Only the scope `task` uses them.
         budget: The budget for rendering the template.
 
@@ -199,7 +201,7 @@ def compute_cache_key(
         spec = {name: value for name, value in body.items() if name not in _CACHE_KEY_IGNORED_FIELDS}
         if "environment" in spec:
             spec["environment"] = spec["environment"]["digest"]
-        task_identity: Json = [spec, unresolved_spec["passed"].get("inputs"), context.get("awaited")]
+        task_identity: Json = [spec, inputs_digest, context.get("awaited")]
     else:
         with wrap_template_errors("cache.key"):
             template = compile_template(cache["key"])
@@ -225,7 +227,7 @@ def describe_conditions(conditions: Json) -> str:
 
 
 def _describe_condition(condition: Json) -> str:
-    match condition_type := condition["sort"]:
+    match condition_type := condition["type"]:
         case "workflow":
             return f"{condition['workflow']} in {condition['runs']}"
         case "dataset" | "event":
@@ -233,6 +235,6 @@ def _describe_condition(condition: Json) -> str:
             return f"{'the event ' * (condition_type == 'event')}{''.join(names[:1])}{' and more' * (len(names) > 1)}"
         case "cache":
             return "the cache"
-        case "answer":
+        case "callback":
             return f"the job {condition['id']}" if "id" in condition else "the deferred result"
     return str(condition[condition_type]).partition("?")[0]

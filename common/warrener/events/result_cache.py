@@ -11,7 +11,7 @@ from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.db.rows.events import CacheEntryRow, DatasetVersionRow, WaitRow
 from warrener.events.journal import EventJournal
-from warrener.events.topics import CACHE_WAIT
+from warrener.events.topics import CACHE_TOPIC
 
 _MIN_RETENTION = timedelta(hours=1)
 """The minimum retention of a result, so that waiting followers receive it however short its `ttl` is."""
@@ -31,7 +31,7 @@ def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = Non
         for item in attempts
     )
     journal.cache_stats[wait.project].update(lost=lost, failed=output is None)
-    journal.changed_keys.add((CACHE_WAIT, result.key))
+    journal.changed_keys.add((CACHE_TOPIC, result.key))
     if output is None or result.is_invalidated:
         journal.rows.results.delete([result.key])
     else:
@@ -45,7 +45,7 @@ def release_leader(journal: EventJournal, wait: WaitRow) -> WaitRow:
     result = journal.rows.results.get_one(condition["key"])
     if result is not None and result.ticket == wait.ticket and result.output is None:
         journal.rows.results.delete([result.key])
-        journal.changed_keys.add((CACHE_WAIT, result.key))
+        journal.changed_keys.add((CACHE_TOPIC, result.key))
     journal.cache_stats[wait.project].update(executed=-1, waited=1)
     return wait._replace(progress=dump_json([{"counted": "waited"}]))
 

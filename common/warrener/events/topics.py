@@ -6,9 +6,12 @@ import hashlib
 from typing import Literal
 
 from warrener.core.ids import TaskRef
+from warrener.core.task_states import WaitType
 
-AWAITS_WAIT, CACHE_WAIT, DEFERRED_WAIT = WAIT_TYPES = ("awaits", "cache", "answer")
-"""The types of waits that a task can have, in the order in which they occur."""
+EVENT_WAIT_TYPES = (WaitType.AWAITS, WaitType.CACHE, WaitType.CALLBACK)
+"""The types of the waits that the event processor manages, in the order in which they occur."""
+CACHE_TOPIC = "cache"
+"""The topic through which waits are notified that a cache key has a new result or has lost its leader."""
 
 
 def format_topic(
@@ -39,9 +42,14 @@ def format_task_key(ref: TaskRef) -> str:
     return f"{ref.run}/{ref.n}"
 
 
+def format_wait_name(ref: TaskRef, wait_type: WaitType) -> str:
+    """Return the name of a task's wait of the given type."""
+    return f"{format_task_key(ref)}/{wait_type}"
+
+
 def format_deferred_topic(ref: TaskRef) -> str:
     """Return the topic for the results of a deferred task."""
-    return f"answers:{format_task_key(ref)}"
+    return f"callbacks:{format_task_key(ref)}"
 
 
 def compute_short_digest(text: str) -> str:

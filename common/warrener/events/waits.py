@@ -23,7 +23,7 @@ from warrener.scheduling.retries import format_duration
 
 _CONDITION_CHECKERS: Mapping[str, Callable[[CheckContext, WaitRow, JsonObject, JsonObject], ConditionResult]] = {
     "workflow": check_run_window, "dataset": check_partitions, "event": check_events, "file": check_sensor,
-    "http": check_sensor, "cache": check_cache, "answer": check_deferred_result,
+    "http": check_sensor, "cache": check_cache, "callback": check_deferred_result,
 }  # fmt: skip
 _SUCCESS_REASONS = (WakeReason.MET, WakeReason.LEAD, WakeReason.HIT)
 _MAX_MESSAGE_LENGTH, _MAX_VALUE_LENGTH = 900, 512 * 1024
@@ -125,13 +125,13 @@ def _check_conditions(
     for n, condition in enumerate(conditions):
         extra = (
             {"taken": {offset for item in progress for offset, _ in item.get("found", ())}}
-            if condition["sort"] == "event"
+            if condition["type"] == "event"
             else {}
         )
         found.append(_check_condition(check_context, wait, condition, {**progress[n], **extra}))
         progress[n] = found[-1].progress
         total_length += (
-            len(dump_json(found[-1].value or progress[n].get("events"))) if condition["sort"] == "event" else 0
+            len(dump_json(found[-1].value or progress[n].get("events"))) if condition["type"] == "event" else 0
         )
         if total_length > _MAX_VALUE_LENGTH:
             return [ConditionResult(WakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE)] * len(conditions)
@@ -149,12 +149,12 @@ def _check_condition(
             WakeReason.MET, message, value, {key: progress[key] for key in ("found", "members") if key in progress}
         )
     try:
-        found = _CONDITION_CHECKERS[condition["sort"]](check_context, wait, condition, progress)
+        found = _CONDITION_CHECKERS[condition["type"]](check_context, wait, condition, progress)
     except TaskFailedError as error:
         return ConditionResult(WakeReason(error.cause), str(error))
     now = check_context.journal.now
     # The awaited event may be on the next page.
-    is_behind = condition["sort"] == "event" and found.recheck_at is not None
+    is_behind = condition["type"] == "event" and found.recheck_at is not None
     if (
         found.reason is None
         and not is_behind

@@ -35,6 +35,7 @@ from warrener.core.validation import find_non_json
 from warrener.db.rows.retention import ArchiveRow
 from warrener.fs.safe_io import MAX_INPUT_BYTES, get_filesystem_time_s, read_lines_limited
 from warrener.scheduling.task_policy import parse_policy
+from warrener.scheduling.wait_state import parse_wait_state
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 from warrener.workflow.spec.policy import validate_stored_policy
@@ -374,6 +375,8 @@ def _validate_run_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
 def _validate_task_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
     validate_stored_policy(parse_policy(row["policy"]))
     TaskKind(row["kind"])
+    if row.get("wait_state") is not None:
+        parse_wait_state(row["wait_state"])
     if not isinstance(json.loads(row["spec"]), dict):  # The worker validates the spec's fields, as it always does.
         raise TypeError("its task spec is not a JSON object")
     if row.get("output") is not None:

@@ -20,8 +20,6 @@ OnLost = Literal["retry", "hold", "fail"]
 QueueOrder = Literal["path", "fifo", "lifo"]
 StartTimeoutBase = Literal["ready", "run", "logical"]
 OnSiteLost = Literal["wait", "fail"]
-APPROVED_CAUSE = "approved"
-"""The cause that a task briefly has after it is approved, until it enters its ready queue."""
 
 
 class Preference(BaseModel):

@@ -49,7 +49,7 @@ class CacheAttemptRunner:
         Raises:
             TaskFailedError: If an input is missing, or if the cached outputs are gone or have changed.
         """
-        request = dispatch.body["errand"]
+        request = dispatch.body["cache_attempt"]
         if dispatch.run_site is not None and "digest" in request:
             return secrets.token_hex(16)
         if dispatch.run_site is not None:

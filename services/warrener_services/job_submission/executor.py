@@ -119,7 +119,7 @@ class JobExecutor:
 
     async def execute(self, assignment: Assignment) -> Json:
         try:
-            if "errand" in assignment.dispatch.body:
+            if "cache_attempt" in assignment.dispatch.body:
                 return await self._cache_attempts.run(assignment.dispatch)
             return await self._execute_job(assignment)
         except BaseException as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.databases import NOW, RUN, make_run_row, make_task_row
 from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskState, WaitType
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, CommandChanges, RunChanges, TaskChanges
 from warrener.db.rows.commands import AuditEntry, NewRunCommand
@@ -66,12 +66,15 @@ async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
 
 async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store) -> None:
     idle = [
-        make_task_row(RUN, 0, state=TaskState.DEFERRED, cause="awaits"),
+        make_task_row(RUN, 0, state=TaskState.DEFERRED, wait_type=WaitType.AWAITS),
         make_task_row(RUN, 1, state=TaskState.WAITING, unmet_needs=1),
     ]
     await write(store, ChangeSet(tasks=TaskChanges(new=idle)))
     assert not await store.read(lambda tx: tx.runs.is_any_working([RUN]))
     await write(
-        store, ChangeSet(tasks=TaskChanges(new=[make_task_row(RUN, 2, state=TaskState.DEFERRED, cause="answer")]))
+        store,
+        ChangeSet(
+            tasks=TaskChanges(new=[make_task_row(RUN, 2, state=TaskState.DEFERRED, wait_type=WaitType.CALLBACK)])
+        ),
     )
     assert await store.read(lambda tx: tx.runs.is_any_working([RUN]))

@@ -16,7 +16,7 @@ _MAX_CLOCK_SKEW_S = 6
 _MET = {
     "data": "versions v WHERE v.topic || '/' || v.partition = 'data:default/' || (conditions ->> '$[0].dataset[0]')",
     "event": "entries e WHERE e.topic = 'event:default/bell' AND e.key = conditions ->> '$[0].key'",
-    "answer": "entries e WHERE conditions ->> '$[0].sort' = 'answer' AND e.key = conditions ->> '$[0].key'",
+    "callback": "entries e WHERE conditions ->> '$[0].type' = 'callback' AND e.key = conditions ->> '$[0].key'",
     "turn at the cache": """journal WHERE name LIKE '%/cache'
         AND conditions ->> '$[0].key' NOT IN (SELECT key FROM results WHERE output IS NULL)""",
 }

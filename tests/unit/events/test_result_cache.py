@@ -266,7 +266,9 @@ def test_hit_names_attempt_whose_files_it_fetches(events_harness: EventsHarness)
         events_harness.finish_attempts()
         events_harness.send_command(run, "rerun", tasks=["a"])
     events_harness.finish_attempts(output=1)
-    assert events_harness.list_in_flight()[0].body == {"errand": {"fetch": ["f"], "run": run, "n": 1, "attempt": 1}}
+    assert events_harness.list_in_flight()[0].body == {
+        "cache_attempt": {"fetch": ["f"], "run": run, "n": 1, "attempt": 1}
+    }
 
 
 def test_equal_map_items_share_one_attempt_and_approval_is_requested_once(events_harness: EventsHarness) -> None:

@@ -43,7 +43,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 from warrener.core.ids import RunId, RunKey, TaskRef, get_creation_key
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, WaitType
 from warrener.db.batch_parameters import RowsParameter, build_text_parameter
 from warrener.db.queries.commands import has_pending_command
 from warrener.db.queries.maps import IS_REPLACED
@@ -192,8 +192,9 @@ class SqlRunQueries:
         is_working = (
             tasks.c.state.in_(sorted({TaskState.READY, *IN_FLIGHT_STATES}))
             | ((tasks.c.state == TaskState.WAITING) & (tasks.c.unmet_needs == 0))
-            # A deferred task without a cause is a map or has a child run, so its work is recorded in other rows.
-            | ((tasks.c.state == TaskState.DEFERRED) & (tasks.c.cause != "awaits"))
+            | tasks.c.wait_type.in_([WaitType.CACHE, WaitType.CALLBACK])
+            # The work of a map or a child run is in other rows, so its task counts only while it is being stopped.
+            | ((tasks.c.state == TaskState.DEFERRED) & tasks.c.cause.is_not(None))
         )
         return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
 

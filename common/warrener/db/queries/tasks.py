@@ -30,7 +30,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.ids import RunId, TaskRef, WorkerName
 from warrener.core.kinds import MAP_GROUP_SUFFIX
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState, WaitType
 from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition, build_text_parameter
 from warrener.db.queries import ready_queues
 from warrener.db.queries.maps import IS_REPLACED
@@ -66,12 +66,20 @@ from warrener.db.tables import shards as all_shards
 from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
+from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, parse_wait_state
 
 _COLUMN_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
 _KEY_INDEX = _COLUMN_NAMES.index("scheduling_key")
 _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
-_LIST_COLUMNS = (*(literal_column("''") if one is tasks.c.spec else one for one in _SMALL_COLUMNS), tasks.c.message)
+_OMITTED_FROM_LISTS = {"spec": "''", "wait_state": "NULL"}
+_LIST_COLUMNS = (
+    *(
+        literal_column(_OMITTED_FROM_LISTS[one.name]) if one.name in _OMITTED_FROM_LISTS else one
+        for one in _SMALL_COLUMNS
+    ),
+    tasks.c.message,
+)
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _STATES = {state.value: state for state in TaskState}
 _GROUPS_ADAPTER = TypeAdapter(list[str])
@@ -439,6 +447,9 @@ def _to_task_row(row: Sequence[Any]) -> TaskRow:
     task.state = _STATES.get(task.state) or TaskState(task.state)
     task.flags = TaskFlag(task.flags) if task.flags else TaskFlag.NONE
     task.policy = parse_policy(task.policy)
+    task.wait_state = INITIAL_WAIT_STATE if task.wait_state is None else parse_wait_state(task.wait_state)
+    if task.wait_type is not None:
+        task.wait_type = WaitType(task.wait_type)
     if task.base_urgency is not None:
         task.base_urgency = URGENCY_ADAPTER.validate_json(task.base_urgency)
     return cast("TaskRow", task)

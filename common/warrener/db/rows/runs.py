@@ -42,6 +42,8 @@ class RunRow:
     paused_at: datetime | None = None
     final_task_count: int | None = None
     on_failure: str | None = None
+    halted: bool | None = None
+    """Whether a failure or an abort has halted the run since it last started."""
     outcome: str | None = None
     groups: str | None = None
     parent: RunId | None = None
@@ -98,6 +100,11 @@ class RunRow:
     def run_key(self) -> RunKey:
         """The run's idempotency key, qualified by its owner and project."""
         return RunKey(self.owner, self.key, self.project)
+
+    @property
+    def notify_events(self) -> list[str]:
+        """The events about which the run's owner is notified."""
+        return (self.notify or "").split()
 
     @property
     def origin_schedule(self) -> str:

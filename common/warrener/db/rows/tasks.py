@@ -13,12 +13,13 @@ from pydantic import TypeAdapter
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskFlag, TaskState, Transition
+from warrener.core.task_states import AWAITED_RUN_FAILED, TaskFlag, TaskState, Transition, WaitType
 from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.ordering import TaskSortKey, Urgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, WaitState
 
 DependencyEdge = tuple[RunId, int, int, str | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
@@ -71,6 +72,9 @@ class TaskRow:
     first_attempt: int | None = None
     flags: TaskFlag = TaskFlag.NONE
     base_urgency: Urgency | None = None
+    wait_type: WaitType | None = None
+    wait_state: WaitState = INITIAL_WAIT_STATE
+    child_run: RunId | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -129,7 +133,9 @@ class TaskRow:
 
         The failure of a run that the task awaits counts as the task's own failure.
         """
-        return self.state in COUNTS_AS_FAILED or (self.cause == "awaits" and self.state is TaskState.UPSTREAM_FAILED)
+        return self.state in COUNTS_AS_FAILED or (
+            self.cause == AWAITED_RUN_FAILED and self.state is TaskState.UPSTREAM_FAILED
+        )
 
     @property
     def has_worked(self) -> bool:

@@ -40,7 +40,7 @@ def check_events(
         {format_topic("event", wait.project, name): name for name in condition["event"]},
     )
     needed, found = condition.get("first", len(topics)), [*progress.get("found", ())]
-    start_offset = progress.get("began", journal.offset)
+    start_offset = progress.get("start_offset", journal.offset)
     unmatched, last = progress.get("unmatched", (0, ""))
     entries, after = _read_next_entries(check_context, wait, condition, progress.get("after"), start_offset)
     for entry in entries:
@@ -69,11 +69,19 @@ def check_events(
     )
     summary += f" ({len(found)} of {needed} received)" * (needed > 1)
     return ConditionResult(
-        None, summary + f" ({unmatched:,} did not match, most recently {last})" * bool(unmatched), None,
-        {"began": start_offset, "after": after, "found": found, "events": events, "unmatched": [unmatched, last]},
+        None,
+        summary + f" ({unmatched:,} did not match, most recently {last})" * bool(unmatched),
+        None,
+        {
+            "start_offset": start_offset,
+            "after": after,
+            "found": found,
+            "events": events,
+            "unmatched": [unmatched, last],
+        },
         [(name, condition.get("key", ANY_KEY)) for name in topics],
         journal.now if after < journal.offset else None,
-    )  # fmt: skip
+    )
 
 
 def _read_next_entries(

@@ -69,7 +69,7 @@ def check_run_window(
     found = check_context.get_or_compute(
         cache_key, partial(_evaluate_window, check_context.journal, wait.project, condition, progress.get("members"))
     )
-    if awaited_runs := found.progress.get("behind"):
+    if awaited_runs := found.progress.get("awaited_runs"):
         check_context.cache.setdefault(("new", wait.root), set()).update(awaited_runs)
         if cycle := find_shortest_cycle(
             wait.root, lambda run: awaited_runs if run == wait.root else _get_awaited_runs(check_context, run)
@@ -85,7 +85,10 @@ def _get_awaited_runs(check_context: CheckContext, run: str) -> set[str]:
     def load_stored() -> set[str]:
         waits = list_open_waits(check_context.journal, run, MAX_INTEREST_KEYS)
         return {
-            other for wait in waits for progress in json.loads(wait.progress) for other in progress.get("behind", ())
+            other
+            for wait in waits
+            for progress in json.loads(wait.progress)
+            for other in progress.get("awaited_runs", ())
         }
 
     return {*check_context.get_or_compute(("stored", run), load_stored), *check_context.cache.get(("new", run), ())}
@@ -376,6 +379,6 @@ def _decide_window(condition: JsonObject, member_states: Mapping[str, _MemberSta
         None,
         f"{message}; missing: {format_names(by_outcome['wait'])}",
         None,
-        {"behind": [] if spare else active},
+        {"awaited_runs": [] if spare else active},
         loans,
     )

@@ -42,7 +42,7 @@ def poll_sensor(
     """
     journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
     last = datetime.fromisoformat(progress["seen_at"]) if "seen_at" in progress else None
-    message = progress.get("says", f"not yet checked by a {request.task_queue} worker")
+    message = progress.get("message", f"not yet checked by a {request.task_queue} worker")
     pending = ConditionResult(
         None,
         message,
@@ -54,8 +54,8 @@ def poll_sensor(
     if result is not None and checked_at != last and checked_at >= min(wait.at, now):
         state = "unreachable" if result.state == "down" else result.state
         message = f"{state} at {format_timestamp(checked_at)}{': ' * bool(result.message)}{result.message}"
-        failures = progress.get("faults", 0) + 1 if result.state == "down" else 0
-        progress = {**progress, "seen_at": checked_at.isoformat(), "says": message, "faults": failures}
+        failures = progress.get("failures", 0) + 1 if result.state == "down" else 0
+        progress = {**progress, "seen_at": checked_at.isoformat(), "message": message, "failures": failures}
         return result, pending._replace(message=message, progress=progress, recheck_at=checked_at + interval)
     if last is not None and last <= now < last + interval:
         return None, pending._replace(recheck_at=last + interval)
@@ -81,7 +81,7 @@ def _is_blocked_by_circuit(circuit: Circuit, progress: JsonObject, now: datetime
     if circuit.next_try_at is None:
         return circuit.opened_at is not None
     return (
-        progress.get("faults", 0) >= _MIN_FAILURES_TO_BLOCK
+        progress.get("failures", 0) >= _MIN_FAILURES_TO_BLOCK
         and now - datetime.fromisoformat(progress["seen_at"]) < MAX_PROBE_DELAY
     )
 
@@ -90,9 +90,9 @@ def check_sensor(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
 ) -> ConditionResult:
     """Check whether a file or URL exists and has been unchanged for long enough."""
-    location = condition[condition["sort"]]
+    location = condition[condition["type"]]
     check, display_location = (
-        SensorCheck(type=condition["sort"], location=location, done_marker=condition.get("done", "")),
+        SensorCheck(type=condition["type"], location=location, done_marker=condition.get("done", "")),
         location.partition("?")[0],
     )
     request = SensorRequest(check, TaskKind.STAGE.value, condition.get("site"), _get_host_circuit(location))
@@ -101,12 +101,12 @@ def check_sensor(
         return ConditionResult(WakeReason.REJECTED, f"{display_location}: {result.message}")
     if result is not None and result.state != "down":
         signature, checked_at = [result.state, result.fingerprint], pending.progress["seen_at"]
-        since = progress["since"] if progress.get("mark") == signature else checked_at
+        since = progress["stable_since"] if progress.get("signature") == signature else checked_at
         stable_for = datetime.fromisoformat(checked_at) - datetime.fromisoformat(since)
         if result.state == "present" and (check.done_marker or stable_for >= condition["stable"] * SECOND):
             return ConditionResult(WakeReason.MET, display_location, result.output)
-        pending = pending._replace(progress={**pending.progress, "mark": signature, "since": since})
-    hint = "; not yet stable for long enough" * (pending.progress.get("mark", [""])[0] == "present")
+        pending = pending._replace(progress={**pending.progress, "signature": signature, "stable_since": since})
+    hint = "; not yet stable for long enough" * (pending.progress.get("signature", [""])[0] == "present")
     return pending._replace(message=f"{display_location} ({pending.message}{hint})")
 
 
@@ -125,7 +125,7 @@ def check_deferred_result(
 ) -> ConditionResult:
     """Check for the result of a deferred task, which is `{"output": …}` or `{"error": …}`.
 
-    If the external job is being cancelled, `progress["ends"]` holds the reason.
+    If the external job is being cancelled, `progress["cancel_reason"]` holds the reason.
     """
     rows, subjects = check_context.journal.rows, [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition["key"])]
     if "id" in condition:
@@ -137,12 +137,12 @@ def check_deferred_result(
     # An external system may reuse a job ID, so older entries are ignored.
     since = datetime.fromisoformat(condition["since"])
     entries = sorted(entry for page in found for entry in page if entry.key == condition["key"] or entry.at >= since)
-    if entries and "ends" not in progress:
+    if entries and "cancel_reason" not in progress:
         result = json.loads(entries[0].body)
         if result.get("error") is not None:
-            return ConditionResult(WakeReason.FAILED, result["error"], progress={"answer": entries[0].offset})
+            return ConditionResult(WakeReason.FAILED, result["error"], progress={"result_offset": entries[0].offset})
         return ConditionResult(
-            WakeReason.MET, "the deferred result", result.get("output"), {"answer": entries[0].offset}
+            WakeReason.MET, "the deferred result", result.get("output"), {"result_offset": entries[0].offset}
         )
     if "id" not in condition:
         return ConditionResult(
@@ -154,7 +154,7 @@ def check_deferred_result(
 
 def build_cancel_progress(reason: str, now: datetime) -> JsonObject:
     """Return the progress value that marks an external job for cancellation."""
-    return {"ends": reason, "ends_since": now.isoformat()}
+    return {"cancel_reason": reason, "cancelled_at": now.isoformat()}
 
 
 def _check_external_job(
@@ -166,9 +166,9 @@ def _check_external_job(
         f"the job {condition['id']} of {condition['external_system']}",
     )
     until = wait.at + condition["kill_after"] * SECOND if "kill_after" in condition else None
-    if "ends" not in progress and until is not None and now >= until:
+    if "cancel_reason" not in progress and until is not None and now >= until:
         progress = build_cancel_progress(f"exceeded its timeout of {format_duration(condition['kill_after'])}", now)
-    cancel_reason = progress.get("ends")
+    cancel_reason = progress.get("cancel_reason")
     check = SensorCheck(
         type="end" if cancel_reason else "job",
         location=condition["id"],
@@ -194,7 +194,7 @@ def _check_external_job(
             f"{job} {detail}{': ' * bool(result.message)}{result.message}",
         )
     if cancel_reason:
-        until = datetime.fromisoformat(progress["ends_since"]) + _CANCEL_TIMEOUT
+        until = datetime.fromisoformat(progress["cancelled_at"]) + _CANCEL_TIMEOUT
     if (result is not None and result.state == "rejected") or (until is not None and now >= until):
         return ConditionResult(
             WakeReason.REJECTED,

@@ -18,12 +18,12 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from warrener.core.ids import TaskRef, get_run_shard
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskState, WaitType
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import INHERITANCE_TOPIC, CacheEntryRow, WaitRow, WakeReason, WakeupRow
 from warrener.events.conditions.base import CheckContext, ConditionResult, JsonObject
 from warrener.events.journal import EventJournal
-from warrener.events.topics import CACHE_WAIT, format_task_key
+from warrener.events.topics import CACHE_TOPIC, format_task_key, format_wait_name
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
 """The range of a follower's wait for an idle leader. The wait doubles each time the follower has itself handed over."""
@@ -34,19 +34,19 @@ def check_cache(
 ) -> ConditionResult:
     """Return the cached result for a key, or wait for the key's leader, or become its leader.
 
-    `condition["gone"]` identifies a cached result whose files are missing, and `condition["counted"]` records how the
-    hit on it was counted. `condition["queue"]` is equal for tasks that would wait for the same workers and limits.
+    `condition["missing"]` is the ticket of a cached result whose files are missing, and `condition["counted"]` records
+    how the hit on it was counted. `condition["queue"]` is equal for tasks that need the same workers and limits.
     `condition["handovers"]` is the number of times that the task has given up leadership.
     """
     journal, key, counted = check_context.journal, condition["key"], progress.get("counted", condition.get("counted"))
-    result = check_context.get_or_compute((CACHE_WAIT, key), partial(journal.rows.results.get_one, key))
+    result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
     if result is not None and result.output is None:
         return _follow_leader(check_context, wait, condition, progress, result)
-    is_missing = result is not None and result.ticket == condition.get("gone")
+    is_missing = result is not None and result.ticket == condition.get("missing")
     if result is not None and not is_missing and wait.at - result.at < condition["ttl"] * SECOND:
         progress = _update_stats(check_context, wait, counted, counted or "hits")
-        made_by = {"run": result.run, "n": result.n, "attempt": result.attempt}
-        hit = {"output": result.output, "made_by": made_by, "ticket": result.ticket, **progress}
+        producer = {"run": result.run, "n": result.n, "attempt": result.attempt}
+        hit = {"output": result.output, "producer": producer, "ticket": result.ticket, **progress}
         return ConditionResult(WakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit, progress)
     result = CacheEntryRow(
         key,
@@ -60,7 +60,7 @@ def check_cache(
         journal.now,
     )
     journal.rows.results.put(result)
-    check_context.cache[CACHE_WAIT, key] = result
+    check_context.cache[CACHE_TOPIC, key] = result
     journal.cache_stats[wait.project]["gone"] += is_missing
     message = f"cache miss{', because the cached files no longer exist' * is_missing}; the key is {key}"
     value = {"has_followed": counted == "waited"}
@@ -75,7 +75,7 @@ def _follow_leader(
     counted = _update_stats(check_context, wait, progress.get("counted", condition.get("counted")), "waited")
     message = f"the result of {result.run}/{result.task}, which has the same cache key"
     pending = ConditionResult(
-        None, message, None, counted, [(CACHE_WAIT, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
+        None, message, None, counted, [(CACHE_TOPIC, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
     )
     is_idle, queue = check_context.get_or_compute(
         ("leader", result.ticket), partial(_get_leader_status, check_context.journal, result)
@@ -99,12 +99,10 @@ def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bo
     leader = journal.tx.tasks.load([ref]).get(ref)
     if leader is None or leader.state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return False, None
-    if leader.state is TaskState.DEFERRED and leader.cause != CACHE_WAIT:
+    if leader.state is TaskState.DEFERRED and leader.wait_type is not WaitType.CACHE:
         return False, None  # An external system is doing the leader's work.
     wait = (
-        None
-        if leader.state is TaskState.WAITING
-        else journal.rows.waits.get_one(f"{format_task_key(ref)}/{CACHE_WAIT}")
+        None if leader.state is TaskState.WAITING else journal.rows.waits.get_one(format_wait_name(ref, WaitType.CACHE))
     )
     return True, None if wait is None else json.loads(wait.conditions)[0]["queue"]
 

@@ -5,8 +5,7 @@ templates that refer to the results of other tasks. An unresolved spec holds the
 that were known at submission. It is rendered in a single pass, so a parameter value that looks like a template is never
 evaluated as one.
 
-The spec of a task with `data` stays unresolved. Its `passed` field records the task's progress through its data steps,
-and `awaited` holds the results of its waits.
+The spec of a task with `data` stays unresolved, because its templates can use values from the task's `WaitState`.
 
 This module also builds the spec of a particular attempt, which can differ from other attempts through templates that
 use `attempt` and through memory growth. All functions are pure, so the gateway can later reproduce exactly the spec
@@ -17,7 +16,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from pydantic import ValidationError
 
@@ -44,9 +43,12 @@ from warrener.workflow.templates.compiler import (
 )
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError, to_text
 
+if TYPE_CHECKING:
+    from warrener.db.rows.tasks import TaskRow
+
 TaskResults = Mapping[str, Mapping[str, Json]]
 """The results of tasks by name. Each has a `state`, and an `output` if the task succeeded."""
-_MAP_ONLY_FIELDS = ("for_each", "when", "data", "passed", "waited")
+_MAP_ONLY_FIELDS = ("for_each", "when", "data")
 _EMPTY: Mapping[str, Json] = {}
 
 
@@ -101,6 +103,17 @@ def build_unresolved_spec(
         **({"attempt": True, **task.data} if task.data else {}),
         **{name: value for name, value in extra.items() if value is not None},
     }
+
+
+def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
+    """Return a task's unresolved spec, with the results of its waits among its known values.
+
+    The result is empty if the task's spec is already resolved.
+    """
+    unresolved_spec: dict[str, Json] = json.loads(row.spec) if row.templated else {}
+    if unresolved_spec and (values := row.wait_state.template_values):
+        unresolved_spec["known"] |= values
+    return unresolved_spec
 
 
 def build_item_spec(
@@ -225,8 +238,6 @@ def resolve_spec(
     Raises:
         TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
     """
-    if "errand" in unresolved_spec.get("passed", ()):
-        return {"errand": unresolved_spec["passed"]["errand"]}
     kind, task = TaskKind(unresolved_spec["kind"]), unresolved_spec["task"]
     path: JsonPath = ("tasks", task, kind.value)
     problems: list[Problem] = []
@@ -249,10 +260,6 @@ def build_context(
     values = unresolved_spec["known"]
     if "run_status" in unresolved_spec:
         values = {**values, "run": {**values["run"], **unresolved_spec["run_status"]}}
-    if "awaited" in unresolved_spec:
-        values = {**values, "awaited": unresolved_spec["awaited"]}
-    if "tokens" in unresolved_spec.get("passed", ()):
-        values = {**values, "defer_token": unresolved_spec["passed"]["tokens"][-1]}
     return {**values, "tasks": results, **unresolved_spec.get("item", {}), **item}
 
 

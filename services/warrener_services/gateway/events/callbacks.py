@@ -13,12 +13,17 @@ from warrener.api.data import CallbackRequest, CallbackResponse
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.core.task_states import FINAL_TASK_STATES, WaitType
 from warrener.db.base import Transaction
 from warrener.db.rows.diagnostics import StaleReportRow
+from warrener.db.rows.events import WaitRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.journal import EventJournal
-from warrener.events.topics import DEFERRED_WAIT, compute_short_digest, format_deferred_topic, format_task_key
+from warrener.events.topics import (
+    compute_short_digest,
+    format_deferred_topic,
+    format_wait_name,
+)
 from warrener.external.base import validate_output
 from warrener.messages.signing import is_same_token
 from warrener_services.gateway.context import GatewayContext
@@ -49,11 +54,10 @@ def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
     """Return the task that a token belongs to, and whether the token's try is still in progress."""
     found = DEFER_TOKEN.fullmatch(token)
     for row in tx.tasks.load([TaskRef(RunId(found[1]), int(found[2]))] if found else []).values():
-        passed = json.loads(row.spec).get("passed", {}) if row.templated else {}
-        if any(is_same_token(token, known_token) for known_token in passed.get("tokens", ())):
-            return row, token == passed["tokens"][-1] and passed[
-                "tries"
-            ] == row.tries and row.state not in FINAL_TASK_STATES
+        state = row.wait_state
+        if any(is_same_token(token, known_token) for known_token in state.defer_tokens):
+            is_current_try = token == state.defer_tokens[-1] and state.token_tries == row.tries
+            return row, is_current_try and row.state not in FINAL_TASK_STATES
     raise NotFoundError("no task has this callback token; pass the complete token that `warrener tasks defer` printed")
 
 
@@ -64,8 +68,8 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
         return CallbackResponse(result="duplicate")
     journal.append(name, key, body)
     journal.changed_keys.add((name, key))
-    wait = journal.rows.waits.get_one(f"{format_task_key(row.ref)}/{DEFERRED_WAIT}")
-    if is_current and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
+    wait = journal.rows.waits.get_one(format_wait_name(row.ref, WaitType.CALLBACK))
+    if is_current and _can_accept(wait, key):
         return CallbackResponse(result="accepted")
     journal.changes.attempts.stale_reports.append(
         StaleReportRow(
@@ -73,3 +77,10 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
         )
     )
     return CallbackResponse(result="late")
+
+
+def _can_accept(wait: WaitRow | None, key: str) -> bool:
+    """Return whether the wait for a token's callback is still to begin, or is open and not being cancelled."""
+    if wait is None or json.loads(wait.conditions)[0]["key"] != key:
+        return True
+    return wait.is_open and not any("cancel_reason" in progress for progress in json.loads(wait.progress))

@@ -14,13 +14,13 @@ from datetime import datetime, timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.kinds import MAP_GROUP_SUFFIX, TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition, WaitType
 from warrener.db.base import Transaction
 from warrener.db.rows.events import WaitRow
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskRow
-from warrener.events.topics import AWAITS_WAIT, CACHE_WAIT, DEFERRED_WAIT, WAIT_TYPES, format_task_key
+from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
@@ -54,13 +54,13 @@ class RunContext:
         circuit = self.circuits.get(get_circuit_name(task.task_queue))
         return circuit.describe_blockage() if circuit is not None and circuit.opened_at else None
 
-    def get_wait(self, task: TaskRow, wait_type: str | None) -> WaitRow | None:
-        return self.waits.get(f"{format_task_key(task.ref)}/{wait_type}")
+    def get_wait(self, task: TaskRow, wait_type: WaitType | None) -> WaitRow | None:
+        return None if wait_type is None else self.waits.get(format_wait_name(task.ref, wait_type))
 
     def describe_past_waits(self, task: TaskRow) -> str:
         """Describe how a task's earlier waits ended, if the task has moved past them."""
-        await_wait, cache_wait = (self.get_wait(task, wait_type) for wait_type in (AWAITS_WAIT, CACHE_WAIT))
-        if not task.attempt or (task.state is TaskState.DEFERRED and task.cause != DEFERRED_WAIT):
+        await_wait, cache_wait = (self.get_wait(task, wait_type) for wait_type in (WaitType.AWAITS, WaitType.CACHE))
+        if not task.attempt or (task.state is TaskState.DEFERRED and task.wait_type is not WaitType.CALLBACK):
             return ""
         return (f" It waited for {await_wait.message}." if await_wait else "") + (
             f" Cache lookup: {cache_wait.message}." if cache_wait and cache_wait.message != task.message else ""
@@ -78,10 +78,10 @@ def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> 
             full[group].append(row)
     maps = tx.maps.load([task.ref for task in tasks if task.state is TaskState.DEFERRED])
     waits = tx.events.waits.get(
-        f"{format_task_key(item.ref)}/{wait_type}"
+        format_wait_name(item.ref, wait_type)
         for item in tasks
         if item.policy.uses_events
-        for wait_type in WAIT_TYPES
+        for wait_type in EVENT_WAIT_TYPES
     )
     circuits = tx.events.circuits.get(
         filter(None, (get_circuit_name(item.task_queue) for item in tasks if item.state is TaskState.READY))
@@ -233,12 +233,12 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str
 
 def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str | None:
     """Explain a deferred task that is waiting for the event processor. Return `None` for any other task."""
-    wait = context.get_wait(task, DEFERRED_WAIT if task.cause == FailureCause.CANCELLED else task.cause)
+    wait = context.get_wait(task, task.wait_type)
     if wait is None or not wait.is_open or not wait.message:
         return (
             "The event processor is about to check what it is waiting for; if this persists, "
             "run `warrener admin doctor`."
-            if task.cause in WAIT_TYPES
+            if task.wait_type in EVENT_WAIT_TYPES
             else None
         )
     pairs = zip(json.loads(wait.conditions), json.loads(wait.progress), strict=False)
@@ -252,12 +252,10 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
 
 def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
     """Explain a deferred task that is waiting for its items, for a child run, or for a person's approval."""
-    policy, message = task.policy, task.message or ""
     if task.cause == FailureCause.CANCELLED and task.for_each:
         return "It is being cancelled and is waiting for its items to stop."
-    if task.kind == TaskKind.WORKFLOW and message.startswith("run "):
-        child = message.removeprefix("run ")
-        return f"It is waiting for its child run {child}; see `warrener why {child}`."
+    if task.child_run is not None:
+        return f"It is waiting for its child run {task.child_run}; see `warrener why {task.child_run}`."
     command = f"warrener tasks approve {task.run}/{task.name}"
     if task.kind == TaskKind.APPROVE:
         answer_flags = "".join(f" -a {name}=…" for name in get_approval_fields(task.spec))
@@ -265,7 +263,7 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datet
             "It is waiting for someone to provide input: "
             f"`{command}{answer_flags}`{_explain_approval_timeout(task, now)}."
         )
-    if policy.approve is not None and message:
+    if task.wait_type is WaitType.APPROVAL:
         return f"It is waiting for approval: `{command}`{_explain_approval_timeout(task, now)}."
     return _explain_map(task, run, context, now)
 

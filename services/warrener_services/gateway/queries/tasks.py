@@ -18,7 +18,7 @@ from warrener.core.task_states import Transition
 from warrener.db.base import Transaction
 from warrener.db.rows.tasks import TaskFilter, TaskRow, TaskStateCount, list_failed_tries
 from warrener.workflow.planning.task_results import load_task_results
-from warrener.workflow.planning.unresolved_spec import apply_memory_growth, resolve_spec
+from warrener.workflow.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
 from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.gateway.queries.runs import build_task_views, build_views
 
@@ -101,7 +101,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         )
     failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
-    spec, retry = json.loads(task.spec), task.policy.retry
+    spec, retry = parse_unresolved_spec(task) or json.loads(task.spec), task.policy.retry
     if task.templated:
         try:
             budget = EvaluationBudget()

@@ -133,7 +133,16 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
     if chunk.is_last:
         end_pause(tick, run)
     if chunk.run is not None:
-        for name in ("unfinished", "failed", "cancelled", "final_task_count", "on_failure", "outcome", "stale_outputs"):
+        for name in (
+            "unfinished",
+            "failed",
+            "cancelled",
+            "final_task_count",
+            "on_failure",
+            "halted",
+            "outcome",
+            "stale_outputs",
+        ):
             setattr(run, name, getattr(chunk.run, name))
         reopen_run(tick, run)
         # Emit these events here, because the messages of the scratch tick were never sent.

@@ -23,6 +23,7 @@ from warrener.core.task_states import (
     SkipReason,
     TaskState,
     Transition,
+    WaitType,
     apply_transition,
 )
 from warrener.db.rows.commands import (
@@ -36,9 +37,7 @@ from warrener.db.rows.commands import (
 )
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import DEFERRED_WAIT
 from warrener.messages.submissions import CancelRunsMessage
-from warrener.scheduling.task_policy import APPROVED_CAUSE
 from warrener.workflow.planning.unresolved_spec import list_switch_cases
 from warrener.workflow.run_throttle import has_active_child_run
 from warrener_services.scheduler.lifecycle import admission
@@ -76,7 +75,7 @@ from warrener_services.scheduler.lifecycle.revision import (
 )
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.sites import rekey_ready_tasks
-from warrener_services.scheduler.lifecycle.successors import is_awaiting_approval, is_idle, start_task
+from warrener_services.scheduler.lifecycle.successors import approve_task, is_idle
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -302,7 +301,9 @@ def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         rows = [
             row
             for row in rows
-            if row.state not in IN_FLIGHT_STATES and not has_active_child_run(row) and row.cause != DEFERRED_WAIT
+            if row.state not in IN_FLIGHT_STATES
+            and not has_active_child_run(row)
+            and row.wait_type is not WaitType.CALLBACK
         ]
         cut_short = {row.parent for row in rows}
         rows = [row for row in rows if not is_complete or row.n in cut_short or not _has_all_items(tick, row)]
@@ -321,7 +322,7 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if run.state in FINAL_RUN_STATES:
         raise InvalidStateError(f"the run is {run.state}")
     row = _get_named_task(tick, run, command)
-    if not is_awaiting_approval(row):
+    if row.wait_type is not WaitType.APPROVAL:
         raise InvalidStateError(f"{row.name} is {row.state}, and is not waiting for approval")
     if fail_if_corrupt(tick, row):
         return True
@@ -330,8 +331,7 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             row, Transition.RESOLVE, message=None, output=dump_json(json.loads(command.detail or "{}").get("answer"))
         )
     elif command.action == "approve":
-        tick.transition(row, Transition.UNDEFER, cause=APPROVED_CAUSE, message=None, due_at=None)
-        start_task(tick, row)
+        approve_task(tick, row)
     else:
         tick.transition(
             row,

@@ -10,27 +10,27 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime
+from dataclasses import replace
 from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json, dump_json_unicode
+from warrener.core.json_utils import dump_json, dump_json_unicode
 from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, Transition
+from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, TaskState, Transition, WaitType
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import ANY_KEY, EVENT_PROCESSOR_SHARD, InboxItemType, WakeReason, WakeupRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.conditions.run_windows import get_time_key
 from warrener.events.journal import MAX_SUBSCRIPTIONS, parse_event_filter
-from warrener.events.topics import AWAITS_WAIT, CACHE_WAIT, DEFERRED_WAIT, format_task_key, format_topic
+from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
 from warrener.messages.control import WakeupMessage
+from warrener.scheduling.wait_state import CacheHit
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.lifecycle.task_updates import restore_queue_times
-from warrener_services.scheduler.lifecycle.waits import get_approval_cause, parse_unresolved_spec, update_wait_state
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, get_block_condition
 from warrener_services.scheduler.tick.outbox import format_event_prefix
 from warrener_services.scheduler.tick.tick import Tick
@@ -74,54 +74,45 @@ def handle_wakeups(tick: Tick) -> None:
 
 
 def _wake_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None:
-    unresolved_spec, reason, value = parse_unresolved_spec(row), WakeReason(wakeup.reason), json.loads(wakeup.value)
-    if unresolved_spec["passed"].get("ticket") != wakeup.ticket:
+    state, reason = row.wait_state, WakeReason(wakeup.reason)
+    if row.wait_type is None or state.ticket != wakeup.ticket:
         return
-    if row.cause in (DEFERRED_WAIT, FailureCause.CANCELLED):
+    if row.wait_type is WaitType.CALLBACK:
         _complete_deferred_task(tick, row, wakeup)
-    elif reason is WakeReason.HIT and not unresolved_spec["passed"].get("outputs"):
-        succeed_task(tick, row, Transition.RESOLVE, output=value[0]["output"], cause=None, message=wakeup.message)
     elif reason is WakeReason.HIT:
-        cache_attempt = {"fetch": unresolved_spec["passed"]["outputs"], **value[0]["made_by"]}
-        _resume_after_wait(tick, row, unresolved_spec, errand=cache_attempt, hit={**value[0], "says": wakeup.message})
+        hit = CacheHit(**json.loads(wakeup.value)[0], message=wakeup.message)
+        if state.cache_outputs:
+            _resume_after_wait(
+                tick, row, cache_hit=hit, cache_attempt={"fetch": [*state.cache_outputs], **hit.producer}
+            )
+        else:
+            succeed_task(tick, row, Transition.RESOLVE, output=hit.output, cause=None, message=hit.message)
     elif reason is WakeReason.LEAD:
-        _resume_after_wait(tick, row, unresolved_spec, leads=wakeup.ticket)
+        _resume_after_wait(tick, row, leader_ticket=wakeup.ticket)
         # Keep the original queue time. Otherwise each handover would send the work to the back of the queue.
-        if value[0]["has_followed"]:
-            requested_at = datetime.fromisoformat(unresolved_spec["passed"]["asked_at"])
-            restore_queue_times(tick, [(row, requested_at, requested_at)])
+        if json.loads(wakeup.value)[0]["has_followed"] and state.first_lookup_at is not None:
+            restore_queue_times(tick, [(row, state.first_lookup_at, state.first_lookup_at)])
     elif reason is WakeReason.MET:
-        waited = {**unresolved_spec.get("waited", {}), "met": True}
-        _resume_after_wait(tick, row, {**unresolved_spec, "awaited": value, "waited": waited}, met=True)
+        last_await = state.last_await and replace(state.last_await, is_met=True)
+        _resume_after_wait(tick, row, conditions_met=True, awaited=wakeup.value, last_await=last_await)
     elif reason is WakeReason.UPSTREAM_FAILED:
         tick.transition(row, Transition.UNDEFER)
-        tick.transition(row, Transition.UPSTREAM_FAIL, cause=AWAITS_WAIT, message=wakeup.message)
+        tick.transition(row, Transition.UPSTREAM_FAIL, cause=AWAITED_RUN_FAILED, message=wakeup.message)
     else:
         tick.transition(row, Transition.FAIL, cause=FailureCause(reason), message=wakeup.message)
 
 
-def _resume_after_wait(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], **wait_fields: Json) -> None:
-    update_wait_state(tick, row, unresolved_spec, ticket=None, **wait_fields)
-    was_approved = row.cause == CACHE_WAIT or ("repeat" in unresolved_spec and unresolved_spec["item"]["iteration"] > 1)
-    tick.transition(row, Transition.UNDEFER, cause=get_approval_cause(row) if was_approved else None, message=None)
+def _resume_after_wait(tick: Tick, row: TaskRow, **wait_fields: Any) -> None:
+    tick.update_wait_state(row, ticket=None, **wait_fields)
+    tick.transition(row, Transition.UNDEFER, message=None)
     start_task(tick, row)
 
 
 def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
     """Release the cache key of a leader that cannot start. The task then queries the cache again as a follower."""
-    if not _is_held_back(tick, row) or fail_if_corrupt(tick, row):
+    if not _is_held_back(tick, row) or fail_if_corrupt(tick, row) or row.wait_state.leader_ticket != ticket:
         return
-    unresolved_spec = parse_unresolved_spec(row)
-    if unresolved_spec["passed"].get("leads") != ticket:
-        return
-    update_wait_state(
-        tick,
-        row,
-        unresolved_spec,
-        leads=None,
-        released=ticket,
-        handovers=unresolved_spec["passed"].get("handovers", 0) + 1,
-    )
+    tick.update_wait_state(row, leader_ticket=None, released_ticket=ticket, handovers=row.wait_state.handovers + 1)
     tick.add_inbox_item(InboxItemType.RELEASED, format_task_key(row.ref))
     if row.state is TaskState.READY:
         tick.transition(row, Transition.HOLD, due_at=None)
@@ -208,7 +199,7 @@ def notify_event_processor(tick: Tick) -> bool:
             dump_json([(format_topic("runs", entry.project, entry.workflow), ANY_KEY) for entry in ended]),
         )
     if keys := {*_iter_stopped_leader_keys(tick)}:
-        tick.add_inbox_item(InboxItemType.RUNS, "", dump_json([(CACHE_WAIT, key) for key in sorted(keys)]))
+        tick.add_inbox_item(InboxItemType.RUNS, "", dump_json([(CACHE_TOPIC, key) for key in sorted(keys)]))
     if tick.outbox.subscription_events:
         _save_subscription_events(tick, tick.outbox.subscription_events)
     is_urgent = any(item.type not in _NON_URGENT_ITEM_TYPES for item in tick.changes.events.inbox_items)
@@ -221,13 +212,11 @@ def notify_event_processor(tick: Tick) -> bool:
 def _iter_stopped_leader_keys(tick: Tick) -> Iterator[str]:
     """Yield the cache keys whose leaders were held back or lost their attempt, so that followers can take over."""
     for change in tick.changed:
-        row = change.row
-        if row.templated and (
-            row.state is TaskState.WAITING or (row.state is TaskState.READY and change.old_state in IN_FLIGHT_STATES)
-        ):
-            with suppress(ValueError, KeyError, TypeError):  # A corrupt row is handled later, when the task is used.
-                if '"leads"' in row.spec and "leads" in (wait_state := parse_unresolved_spec(row)["passed"]):
-                    yield wait_state["key"]
+        row, state = change.row, change.row.wait_state
+        if state.leader_ticket is None or state.cache_key is None:
+            continue
+        if row.state is TaskState.WAITING or (row.state is TaskState.READY and change.old_state in IN_FLIGHT_STATES):
+            yield state.cache_key
 
 
 def _save_subscription_events(tick: Tick, events: Sequence[tuple[str, RunId, str, str]]) -> None:

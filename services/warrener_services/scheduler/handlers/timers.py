@@ -15,7 +15,6 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import TaskFlag, TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
-from warrener.scheduling.task_policy import APPROVED_CAUSE
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.run_throttle import has_active_child_run
 from warrener.workflow.spec.params import parse_params, resolve_params
@@ -32,7 +31,7 @@ from warrener_services.scheduler.lifecycle.start_timeout import (
     expire_if_late,
     get_start_deadline,
 )
-from warrener_services.scheduler.lifecycle.successors import start_task
+from warrener_services.scheduler.lifecycle.successors import approve_task, start_task
 from warrener_services.scheduler.tick.tick import Tick
 
 _HELD_MESSAGES = {"hold": "the task is held because of `on_lost: hold`", "retry": "its job continues on its target"}
@@ -77,8 +76,7 @@ def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
         specs = parse_params(get_approval_fields(row.spec), [])
         tick.transition(row, Transition.RESOLVE, message=None, output=dump_json(resolve_params(specs, {})))
     elif approve is not None and approve.default == "approve":
-        tick.transition(row, Transition.UNDEFER, cause=APPROVED_CAUSE, message=None, due_at=None)
-        start_task(tick, row)
+        approve_task(tick, row)
     else:
         tick.transition(row, Transition.FAIL, cause=FailureCause.TIMEOUT, message="nobody approved it in time")
 

@@ -503,9 +503,9 @@ class _IdleHolders:
         for run_id in islice(family, _MAX_INNER_RUNS):
             for wait in tick.tx.events.waits.find(_MAX_WAITS, run=run_id, is_open=True):
                 for condition, progress in zip(json.loads(wait.conditions), json.loads(wait.progress), strict=False):
-                    if condition["sort"] == "dataset":
+                    if condition["type"] == "dataset":
                         awaited.datasets.update(path.partition("/")[0] for path in condition["dataset"])
-                    elif condition["sort"] == "workflow" and "met" not in progress:
+                    elif condition["type"] == "workflow" and "met" not in progress:
                         members = progress.get("members") or {}
                         awaited.runs.update(members.get("runs", ()))
                         awaited.times.update((condition["workflow"], time) for time in members.get("times", ()))

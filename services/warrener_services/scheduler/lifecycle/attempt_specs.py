@@ -24,7 +24,12 @@ from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.retries import RESOURCE_BY_CAUSE, FailureNames, GrowableResource, get_failure_names
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.plan import get_spec_size_error
-from warrener.workflow.planning.unresolved_spec import apply_memory_growth, get_memory_bytes, resolve_spec
+from warrener.workflow.planning.unresolved_spec import (
+    apply_memory_growth,
+    get_memory_bytes,
+    parse_unresolved_spec,
+    resolve_spec,
+)
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -36,7 +41,9 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    unresolved_spec = json.loads(row.spec)
+    if row.wait_state.cache_attempt is not None:
+        return serialize_spec(row, {"cache_attempt": row.wait_state.cache_attempt})
+    unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
     return serialize_spec(
         row,

@@ -75,9 +75,16 @@ def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
     timeout_s = build_attempt_policy(tick, row).timeout_s
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
     tick.transition(
-        row, Transition.DEFER, cause=None, message=_format_child_message(child), due_at=due_at, attempt=row.attempt + 1,
-        dispatched_at=tick.now, started_at=tick.now,
-    )  # fmt: skip
+        row,
+        Transition.DEFER,
+        child_run=child.id,
+        cause=None,
+        message=_format_child_message(child),
+        due_at=due_at,
+        attempt=row.attempt + 1,
+        dispatched_at=tick.now,
+        started_at=tick.now,
+    )
 
 
 def _get_child_priority(tick: Tick, row: TaskRow) -> int | None:
@@ -230,7 +237,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     ref = child.parent_task
     assert ref is not None
     row = tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
-    if row is None or row.state is not TaskState.DEFERRED or row.message != _format_child_message(child):
+    if row is None or row.child_run != child.id:
         return  # The task is no longer waiting for this child run.
     # Like any other task, it succeeds if its work was done before the cancellation took effect.
     is_done = child.state == RunState.SUCCEEDED and not row.policy.repeats
@@ -289,8 +296,7 @@ def stop_child(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown
     child = _find_active_child(tick, row)
     if child is not None:
         _request_cancel(tick, child, reason, CANCEL_ALL_DETAIL if include_teardown else None)
-        tick.mark_dirty(row)
-        row.cause, row.message = FailureCause.CANCELLED, _format_child_message(child)
+        _cancel_when_child_ends(tick, row, child)
     return child is not None
 
 
@@ -298,8 +304,14 @@ def halt_child(tick: Tick, row: TaskRow, reason: str | None) -> None:
     """Stop a task's child run from starting more tasks, for `on_failure: stop`. The task is not retried."""
     if row.cause != FailureCause.CANCELLED and (child := _find_active_child(tick, row)) is not None:
         _request_command(tick, child, "halt", reason)
-        tick.mark_dirty(row)
-        row.cause, row.message = FailureCause.CANCELLED, _format_child_message(child)
+        _cancel_when_child_ends(tick, row, child)
+
+
+def _cancel_when_child_ends(tick: Tick, row: TaskRow, child: RunRow) -> None:
+    """Make a deferred task wait only for the end of its child run, and count as cancelled then."""
+    tick.mark_dirty(row)
+    row.wait_type, row.child_run = None, child.id
+    row.cause, row.message = FailureCause.CANCELLED, _format_child_message(child)
 
 
 def resume_child(tick: Tick, row: TaskRow) -> None:

@@ -18,10 +18,10 @@ from warrener.db.rows.events import ANY_KEY, InboxItemType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.rendering import render_announcement, render_line
 from warrener.events.topics import format_task_key, split_data_path
-from warrener.workflow.planning.unresolved_spec import build_context
+from warrener.workflow.planning.unresolved_spec import build_context, parse_unresolved_spec
 from warrener.workflow.templates.compiler import compile_template
 from warrener.workflow.templates.filters import RenderBudget
-from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry, parse_unresolved_spec
+from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -34,7 +34,7 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
         return
     unresolved_spec, partitions = parse_unresolved_spec(row), []
     for product in (
-        *unresolved_spec["data"].get("produces", ()),
+        *unresolved_spec.get("data", {}).get("produces", ()),
         *unresolved_spec.get("item_data", {}).get("produces", ()),
     ):
         # Use a wildcard if the path depends on an output, or if the CPU budget does not allow rendering it.
@@ -57,9 +57,9 @@ def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any
             unresolved_spec = parse_unresolved_spec(row)
             notes = _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
             if (
-                "defer" in unresolved_spec["data"]
+                "defer" in unresolved_spec.get("data", ())
                 and transition is Transition.SUCCEED
-                and "errand" not in unresolved_spec["passed"]
+                and row.wait_state.cache_attempt is None
             ):
                 notes.append("the task has `defer`, but finished without deferring (see `warrener tasks defer`)")
             if notes:
@@ -77,7 +77,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
         A message for each data quality check that did not pass.
     """
     produced = []
-    if products := unresolved_spec["data"].get("produces"):
+    if products := unresolved_spec.get("data", {}).get("produces"):
         context = {
             **build_context(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)),
             "output": json.loads(output),
@@ -96,7 +96,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             for n, product in enumerate(products)
         ]
         tick.add_inbox_item(InboxItemType.PRODUCED, row.project, dump_json(produced))
-    if "leads" in unresolved_spec["passed"] and is_cache_key_unchanged(tick, row, unresolved_spec):
+    if row.wait_state.leader_ticket is not None and is_cache_key_unchanged(tick, row, unresolved_spec):
         tick.add_inbox_item(
             InboxItemType.RESULT_COMPUTED,
             format_task_key(row.ref),

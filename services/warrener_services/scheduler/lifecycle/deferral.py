@@ -1,6 +1,6 @@
 """Handles attempts that do not finish their task in the usual way: cache attempts, and attempts that defer.
 
-Only workers can access files, so the result cache uses extra *cache attempts*, stored under the key `errand`. For a
+Only workers can access files, so the result cache uses extra *cache attempts*. For a
 cached job with `inputs`, a cache attempt computes the digest of those files. For a cache hit with `outputs`, a cache
 attempt copies the files from the directory of the run that produced them.
 """
@@ -13,19 +13,18 @@ from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
 from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskState, Transition, WaitType
 from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import DEFERRED_WAIT, compute_short_digest, format_task_key
+from warrener.events.topics import (
+    compute_short_digest,
+    format_task_key,
+)
 from warrener.messages.reports import AttemptOutcome, AttemptReport
+from warrener.workflow.planning.unresolved_spec import parse_unresolved_spec
 from warrener.workflow.spec.external import TOKEN_ARGUMENT
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
-from warrener_services.scheduler.lifecycle.waits import (
-    parse_unresolved_spec,
-    repeat_attempt,
-    start_wait,
-    update_wait_state,
-)
+from warrener_services.scheduler.lifecycle.waits import repeat_attempt, start_wait
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_JOB_ID_LENGTH = 200
@@ -38,20 +37,21 @@ def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) ->
     Returns:
         False if this was not a cache attempt, or if its failure must be handled like that of any other attempt.
     """
-    unresolved_spec = parse_unresolved_spec(row)
-    cache_attempt, is_done = unresolved_spec["passed"].get("errand"), report.outcome is AttemptOutcome.SUCCEEDED
-    if cache_attempt is None or report.cause is FailureCause.LOST or ("digest" in cache_attempt and not is_done):
+    state, is_done = row.wait_state, report.outcome is AttemptOutcome.SUCCEEDED
+    if state.cache_attempt is None or report.cause is FailureCause.LOST:
         return False
+    hit = None if "digest" in state.cache_attempt else state.cache_hit
+    if hit is None and not is_done:
+        return False  # The inputs cannot be hashed, so the job itself could not run either.
     if row.state is TaskState.CANCELLING:
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
-    elif "digest" in cache_attempt:
-        update_wait_state(tick, row, unresolved_spec, errand=None, inputs=compute_short_digest(str(report.output)))
+    elif hit is None:
+        tick.update_wait_state(row, cache_attempt=None, inputs_digest=compute_short_digest(str(report.output)))
         repeat_attempt(tick, row, None, "its inputs were hashed for the cache key")
     elif is_done:
-        hit = unresolved_spec["passed"]["hit"]
-        succeed_task(tick, row, Transition.SUCCEED, output=hit["output"], cause=None, message=hit["says"])
+        succeed_task(tick, row, Transition.SUCCEED, output=hit.output, cause=None, message=hit.message)
     else:
-        update_wait_state(tick, row, unresolved_spec, errand=None)
+        tick.update_wait_state(row, cache_attempt=None)
         repeat_attempt(tick, row, None, f"cache miss: {report.message}")
     return True
 
@@ -65,12 +65,12 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
     if not isinstance(output, dict) or output.get("deferred") is not True:
         return False
     unresolved_spec = parse_unresolved_spec(row)
-    if (fields := unresolved_spec["data"].get("defer")) is None:
+    if (fields := unresolved_spec.get("data", {}).get("defer")) is None:
         return False
     since = ((row.ready_at or tick.now) - _CLOCK_SKEW_MARGIN).isoformat()
     condition = {
-        "sort": DEFERRED_WAIT,
-        "key": compute_short_digest(unresolved_spec["passed"]["tokens"][-1]),
+        "type": WaitType.CALLBACK,
+        "key": compute_short_digest(row.wait_state.defer_tokens[-1]),
         "since": since,
         **fields,
     }
@@ -89,8 +89,8 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
     elif is_cancelled:
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return True
-    unresolved_spec["passed"]["job"] = condition.get("id")
-    start_wait(tick, row, unresolved_spec, DEFERRED_WAIT, [condition])
+    tick.update_wait_state(row, external_job_id=condition.get("id"))
+    start_wait(tick, row, WaitType.CALLBACK, [condition])
     if is_cancelled:
         stop_external_job(tick, row)
     return True
@@ -101,9 +101,9 @@ def stop_external_job(tick: Tick, row: TaskRow) -> bool:
 
     The task finishes when the job does.
     """
-    if row.cause not in (DEFERRED_WAIT, FailureCause.CANCELLED) or "job" not in parse_unresolved_spec(row)["passed"]:
+    if row.wait_type is not WaitType.CALLBACK or row.wait_state.external_job_id is None:
         return False
-    if row.cause == DEFERRED_WAIT:
+    if row.cause != FailureCause.CANCELLED:
         tick.mark_dirty(row)
         row.cause = FailureCause.CANCELLED
         tick.add_inbox_item(InboxItemType.STOP, format_task_key(row.ref))

@@ -10,7 +10,6 @@ followed map. A failed item counts only against the `tolerate` of its own map. T
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any
@@ -46,6 +45,7 @@ from warrener.workflow.planning.unresolved_spec import (
     build_context,
     build_item_spec,
     evaluate_when,
+    parse_unresolved_spec,
     resolve_spec,
 )
 from warrener.workflow.templates.filters import RenderBudget, TemplateError
@@ -451,7 +451,7 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
     task = next(map(tick.get_current, filter_valid_tasks(tick.state, list(stored), tick.now)), None)
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
         return None
-    unresolved_spec = json.loads(task.spec)
+    unresolved_spec = parse_unresolved_spec(task)
     active_map.policy, active_map.is_cancelling = (
         parse_map_policy(unresolved_spec["for_each"]),
         task.cause == FailureCause.CANCELLED,

@@ -13,7 +13,6 @@ from warrener.core.errors import FailureCause
 from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
-from warrener_services.scheduler.lifecycle.waits import get_approval_cause
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_LOST_ATTEMPTS = 10
@@ -49,17 +48,7 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
     if due_at <= tick.now or not counts:
         tick.make_ready(row, Transition.REQUEUE)
     else:
-        tick.transition(
-            row,
-            Transition.REPEAT,
-            due_at=cap_to_start_deadline(tick, row, due_at),
-            worker=None,
-            instance_id=None,
-            dispatched_at=None,
-            started_at=None,
-            cause=get_approval_cause(row),
-            message=None,
-        )
+        tick.schedule_attempt(row, Transition.REPEAT, cap_to_start_deadline(tick, row, due_at))
 
 
 def get_requeue_delay(requeues: int) -> timedelta:

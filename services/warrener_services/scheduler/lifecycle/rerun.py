@@ -12,11 +12,12 @@ from operator import itemgetter
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.kinds import TaskKind
-from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES, HALTED_PREFIX, RunTransition
+from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES, RunTransition
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
     SkipReason,
+    TaskFlag,
     TaskState,
     Transition,
     apply_transition,
@@ -474,8 +475,7 @@ def _reactivate_run(tick: Tick, run: RunRow) -> None:
         # The count may still include a corrupt task that could not be recognised as a `finally` task.
         run.final_task_count = None
         reopen_run(tick, run)
-    if run.on_failure is not None:
-        run.on_failure = run.on_failure.removeprefix(HALTED_PREFIX)
+    run.halted = None
     tick.runs.mark_dirty(run)
 
 
@@ -604,6 +604,7 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
     for name, value in _INITIAL_FIELDS.items():
         setattr(row, name, value)
     row.unmet_needs = unmet
+    tick.set_flag(row, TaskFlag.APPROVED, value=False)
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
     if row.policy.repeats and not is_reader(row):

@@ -20,7 +20,7 @@ from typing import Any
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TAKEN_OUT, SkipReason, TaskFlag, TaskState, Transition
+from warrener.core.task_states import SkipReason, TaskFlag, TaskState, Transition
 from warrener.db.rows.commands import AuditEntry, parse_detail
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -65,7 +65,7 @@ from warrener_services.scheduler.lifecycle.task_updates import (
     restore_queue_times,
     update_queued_items,
 )
-from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_wait_state
+from warrener_services.scheduler.lifecycle.waits import reset_wait_state
 from warrener_services.scheduler.tick.tick import Tick
 
 Edge = tuple[int, int, str | None]
@@ -288,7 +288,7 @@ def _has_started(row: TaskRow) -> bool:
     """Return whether a task has started. A task that is being rerun and is waiting for its dependencies has not."""
     if is_idle(row):
         return False
-    if row.state is TaskState.SKIPPED and row.message == TAKEN_OUT:
+    if row.state is TaskState.SKIPPED and row.cause == SkipReason.REMOVED:
         return False  # A revision removed the task, and a later one may add it again.
     return row.state not in (TaskState.WAITING, TaskState.READY) or (row.attempt > 0 and not is_joining(row))
 
@@ -410,17 +410,15 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     source = revision.build_task_row(row.name)
     if row.name in revision.reworked or TaskFlag.OUTDATED in row.flags:
         tick.reset_resume_point(row)
-    clear_wait_state(tick, row)
+    reset_wait_state(tick, row, task.spec if task.is_unresolved else {})
     if row.state is TaskState.READY:
         # Its position in the ready queue depends on the fields that change.
         tick.transition(row, Transition.HOLD, due_at=None)
     row.kind, row.policy, row.priority, row.slots = source.kind, source.policy, source.priority, source.slots
-    row.scheduling_key, row.flags, row.base_urgency = source.scheduling_key, TaskFlag.NONE, None
+    row.scheduling_key, row.base_urgency = source.scheduling_key, None
+    row.flags &= TaskFlag.APPROVED  # The other flags describe work that was done with the old spec.
     row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
-    text = (
-        dump_json(carry_over_wait(row, task.spec)) if task.policy.uses_events and task.is_unresolved else task.spec_json
-    )
-    tick.replace_spec(row, text, templated=task.is_unresolved)
+    tick.replace_spec(row, task.spec_json, templated=task.is_unresolved)
 
 
 def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) -> None:
@@ -457,7 +455,7 @@ def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
     if row.state is TaskState.WAITING:
         if run.final_task_count is not None and row.policy.is_finally:
             run.final_task_count = run.final_task_count - 1 or None
-        tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message=TAKEN_OUT)
+        tick.transition(row, Transition.SKIP, cause=SkipReason.REMOVED, message="removed from the workflow")
 
 
 def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:

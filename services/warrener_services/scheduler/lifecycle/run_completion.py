@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
-from warrener.core.run_states import COUNTS_AS_CANCELLED, HALTED_PREFIX, InterimRunResult, compute_interim_result
+from warrener.core.run_states import COUNTS_AS_CANCELLED, InterimRunResult, compute_interim_result
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
 from warrener.db.rows.commands import CANCEL_ALL_DETAIL, NewRunCommand
 from warrener.db.rows.runs import RunRow
@@ -110,8 +110,7 @@ def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool)
     tick.changes.commands.new.append(
         NewRunCommand(run.id, "halt", tick.now, reason, CANCEL_ALL_DETAIL if include_running else None)
     )
-    if run.on_failure is not None and not run.on_failure.startswith(HALTED_PREFIX):
-        run.on_failure = f"{HALTED_PREFIX}{run.on_failure}"
+    run.halted = True
     tick.runs.mark_dirty(run)
     tick.state.schedule_poll(tick.now)
 

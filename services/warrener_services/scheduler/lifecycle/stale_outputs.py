@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from warrener.core.json_utils import dump_json
 from warrener.core.kinds import TaskKind
-from warrener.core.task_states import TAKEN_OUT, SkipReason, TaskState
+from warrener.core.task_states import SkipReason, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import MAX_STALE_RANGES
@@ -56,8 +56,7 @@ def mark_ended_task(tick: Tick, row: TaskRow) -> None:
             )
     if row.first_attempt is None or not _has_outputs(row) or row.state in (TaskState.SUCCEEDED, TaskState.CANCELLED):
         return
-    is_overridden = row.cause == SkipReason.REQUESTED and row.message != TAKEN_OUT
-    if is_overridden or (row.state is TaskState.FAILED and row.policy.repeats):
+    if row.cause == SkipReason.REQUESTED or (row.state is TaskState.FAILED and row.policy.repeats):
         # An operator who skipped the task may rely on its files, and a loop keeps those of its finished iterations.
         return
     if (run := tick.runs.get_for_update(row.run)) is not None:

@@ -10,7 +10,7 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.kinds import TaskKind
-from warrener.core.task_states import SkipReason, TaskState, Transition
+from warrener.core.task_states import SkipReason, TaskFlag, TaskState, Transition, WaitType
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
     ON_CASE,
@@ -21,8 +21,13 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
-from warrener.scheduling.task_policy import APPROVED_CAUSE
-from warrener.workflow.planning.unresolved_spec import TaskResults, evaluate_switch, evaluate_when, resolve_spec
+from warrener.workflow.planning.unresolved_spec import (
+    TaskResults,
+    evaluate_switch,
+    evaluate_when,
+    parse_unresolved_spec,
+    resolve_spec,
+)
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
 from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
@@ -41,8 +46,6 @@ from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
-AWAITING_APPROVAL_MESSAGE = "it is waiting for approval: warrener tasks approve"
-"""The status message of a task that is waiting for manual approval."""
 _CLEANUP_RECHECK = timedelta(seconds=1)
 _FAILURE_CONDITIONS = ("failed", "done")
 """The edge conditions under which a task runs after its dependency has failed."""
@@ -163,14 +166,9 @@ def is_joining(row: TaskRow) -> bool:
     return row.state is TaskState.WAITING and row.unmet_needs > 0
 
 
-def is_awaiting_approval(row: TaskRow) -> bool:
-    """Return whether a task is waiting for manual approval."""
-    return row.state is TaskState.DEFERRED and row.message == AWAITING_APPROVAL_MESSAGE
-
-
 def is_idle(row: TaskRow) -> bool:
     """Return whether an unstarted task is deferred for approval, for its `awaits` conditions, or for the cache."""
-    return is_awaiting_approval(row) or is_blocked(row)
+    return row.wait_type is WaitType.APPROVAL or is_blocked(row)
 
 
 def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
@@ -287,7 +285,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    unresolved_spec = json.loads(row.spec)
+    unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
     if not evaluate_when(unresolved_spec, results, eval_budget=tick.new_evaluation_budget()):
         tick.transition(
@@ -358,16 +356,24 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
     policy = row.policy
     if policy.delay_s and not _check_delay(tick, row, policy.delay_s):
         return False
-    if policy.approve is not None and row.cause != APPROVED_CAUSE and not row.tries:
+    if policy.approve is not None and TaskFlag.APPROVED not in row.flags and not row.tries:
         timeout = policy.approve.timeout
         tick.transition(
             row,
             Transition.DEFER,
-            message=AWAITING_APPROVAL_MESSAGE,
+            wait_type=WaitType.APPROVAL,
+            message="it is waiting for approval: warrener tasks approve",
             due_at=None if timeout is None else tick.now + timeout,
         )
         return False
     return True
+
+
+def approve_task(tick: Tick, row: TaskRow) -> None:
+    """Start a task that was waiting for approval."""
+    tick.set_flag(row, TaskFlag.APPROVED)
+    tick.transition(row, Transition.UNDEFER, message=None, due_at=None)
+    start_task(tick, row)
 
 
 def _check_delay(tick: Tick, row: TaskRow, delay_s: float) -> bool:

@@ -19,13 +19,13 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import get_aged_level
 from warrener.workflow.planning.map_items import ItemChunk
 from warrener.workflow.planning.revision import get_item_source
-from warrener.workflow.planning.unresolved_spec import build_item_spec
+from warrener.workflow.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.child_runs import propagate_urgency_to_child
 from warrener_services.scheduler.lifecycle.map_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import EMPTY_SPEC, get_item_policy, get_map_row
 from warrener_services.scheduler.lifecycle.priority_inheritance import set_inherited_urgency
 from warrener_services.scheduler.lifecycle.successors import start_task
-from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_wait_state, is_blocked
+from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_blocked, reset_wait_state
 from warrener_services.scheduler.tick.tick import Tick
 
 _get_scheduling_fields = attrgetter("scheduling_key.planned", "priority", "slots", "deadline_at", "base_urgency")
@@ -112,8 +112,9 @@ def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> No
             tick.replace_policy(row, policy)
     is_outdated = TaskFlag.OUTDATED in map_task.flags
     if stale_items := [row for row in items if is_outdated or row.spec == EMPTY_SPEC]:
-        for row, spec in _iter_item_specs(tick, map_task, json.loads(map_task.spec), stale_items):
-            tick.replace_spec(row, dump_json(carry_over_wait(row, spec)), templated=True)
+        for row, spec in _iter_item_specs(tick, map_task, parse_unresolved_spec(map_task), stale_items):
+            reset_wait_state(tick, row, spec)
+            tick.replace_spec(row, dump_json(spec), templated=True)
             tick.reset_resume_point(row)
 
 

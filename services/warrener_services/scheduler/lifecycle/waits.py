@@ -1,20 +1,6 @@
 """Defers tasks until the event processor wakes them: for `awaits` conditions, the result cache, or `defer`.
 
-While a task waits, its `cause` column holds the type of the wait. Its wait state is stored under `passed` in its
-unresolved spec, with these keys:
-
-- `ticket`: the ID of the current wait.
-- `met`: whether the `awaits` conditions were met.
-- `inputs`, `key`: the digest of the input files, and the cache key.
-- `asked_at`: when the task first queried the cache.
-- `leads`, `released`: the ticket under which the task is the leader that computes the cached result, or under which it
-  gave up that role.
-- `handovers`: how often it gave up that role.
-- `errand`: its next cache attempt (see `deferral.py`).
-- `tokens`: the `defer` tokens of its tries.
-
-A second entry, `waited`, survives a revision of the task. It holds a digest of the conditions (`asked`), the start of
-the wait (`since`), and whether the conditions were `met`.
+`warrener.scheduling.wait_state` describes the steps, and the state that a task keeps between them.
 """
 
 from __future__ import annotations
@@ -27,15 +13,19 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskState, Transition, WaitType
 from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.rendering import compute_cache_key, describe_conditions, render_conditions
-from warrener.events.topics import AWAITS_WAIT, CACHE_WAIT, compute_short_digest, format_task_key
+from warrener.events.topics import (
+    compute_short_digest,
+    format_task_key,
+    format_wait_name,
+)
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, parse_limit_uses
-from warrener.scheduling.task_policy import APPROVED_CAUSE
-from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, resolve_spec
+from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, AwaitRecord
+from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec, resolve_spec
 from warrener.workflow.templates.filters import RenderBudget
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -44,7 +34,7 @@ _MAX_DEFER_TOKENS = 20
 
 def is_blocked(row: TaskRow) -> bool:
     """Return whether an unstarted task is waiting for its `awaits` conditions or for the cache."""
-    return row.state is TaskState.DEFERRED and row.cause in (AWAITS_WAIT, CACHE_WAIT)
+    return row.wait_type in (WaitType.AWAITS, WaitType.CACHE)
 
 
 def is_unstarted(row: TaskRow) -> bool:
@@ -53,37 +43,29 @@ def is_unstarted(row: TaskRow) -> bool:
     return row.state is TaskState.WAITING or is_blocked(row) or is_queued
 
 
-def parse_unresolved_spec(row: TaskRow) -> dict[str, Any]:
-    """Return the unresolved spec of a task that awaits, produces, defers or is cached, and an empty one otherwise."""
-    unresolved_spec = json.loads(row.spec) if row.templated and row.policy.uses_events else {}
-    return {"data": {}, "passed": {}, **unresolved_spec}
-
-
-def update_wait_state(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], **fields: Json) -> None:
-    """Update fields of a task's wait state. A value of None removes the field."""
-    unresolved_spec["passed"] = {
-        name: value for name, value in {**unresolved_spec.get("passed", {}), **fields}.items() if value is not None
-    }
-    tick.replace_spec(row, dump_json(unresolved_spec), templated=True)
-
-
 def clear_wait_state(tick: Tick, row: TaskRow) -> None:
-    """Clear a task's wait state, which cancels its waits and gives up its role as cache leader."""
-    if (unresolved_spec := parse_unresolved_spec(row))["passed"]:
-        update_wait_state(tick, row, unresolved_spec, **dict.fromkeys(unresolved_spec["passed"]))
+    """Clear a task's wait state except for its history, which cancels its waits and ends its role as cache leader."""
+    if row.wait_state.text is not None and row.wait_state != row.wait_state.history:
+        tick.mark_dirty(row)
+        row.wait_state = row.wait_state.history
         tick.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
 
 
 def reset_wait_clock(tick: Tick, row: TaskRow) -> None:
     """Forget a task's previous wait, so that the next one has its own start time and its own events."""
-    if (unresolved_spec := parse_unresolved_spec(row)).pop("waited", None):
-        update_wait_state(tick, row, unresolved_spec)
+    if row.wait_state.last_await is not None:
+        tick.update_wait_state(row, last_await=None)
 
 
-def carry_over_wait(row: TaskRow, spec: Mapping[str, Json]) -> Mapping[str, Json]:
-    """Return a task's new spec with its wait history copied in, so that a map's items can use the awaited values."""
-    old = parse_unresolved_spec(row) if "awaits" in spec.get("data", ()) else {}
-    return {**spec, **{name: old[name] for name in ("waited", "awaited") if name in old}}
+def reset_wait_state(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Json]) -> None:
+    """Clear the wait state of a task that gets a new spec.
+
+    If the new spec also has `awaits`, the history is kept, so that a map's items can still use the awaited values.
+    """
+    clear_wait_state(tick, row)
+    if "awaits" not in unresolved_spec.get("data", ()):
+        tick.mark_dirty(row)
+        row.wait_state = INITIAL_WAIT_STATE
 
 
 def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
@@ -95,13 +77,7 @@ def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
 
 
 def start_wait(
-    tick: Tick,
-    row: TaskRow,
-    unresolved_spec: dict[str, Any],
-    wait_type: str,
-    conditions: Sequence[Json],
-    *,
-    ticket: str | None = None,
+    tick: Tick, row: TaskRow, wait_type: WaitType, conditions: Sequence[Json], *, ticket: str | None = None
 ) -> None:
     """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume an earlier wait."""
     ticket = ticket or new_token(tick.config.rng)
@@ -118,13 +94,14 @@ def start_wait(
         "path_s": path_s,
         "owner": row.owner,
     }
-    if wait_type == AWAITS_WAIT:
-        fields["at"] = unresolved_spec["waited"]["since"]
-    update_wait_state(tick, row, unresolved_spec, ticket=ticket)
+    if wait_type is WaitType.AWAITS and row.wait_state.last_await is not None:
+        fields["at"] = row.wait_state.last_await.started_at.isoformat()
+    tick.update_wait_state(row, ticket=ticket)
+    message = describe_conditions(conditions)
     tick.transition(
-        row, Transition.DEFER, cause=wait_type, message=describe_conditions(conditions), due_at=None, instance_id=None
+        row, Transition.DEFER, wait_type=wait_type, cause=None, message=message, due_at=None, instance_id=None
     )
-    tick.add_inbox_item(InboxItemType.WAIT, f"{format_task_key(row.ref)}/{wait_type}", dump_json(fields))
+    tick.add_inbox_item(InboxItemType.WAIT, format_wait_name(row.ref, wait_type), dump_json(fields))
 
 
 def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> bool:
@@ -133,19 +110,20 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a condition cannot be rendered.
     """
-    if "awaits" not in unresolved_spec.get("data", ()) or "met" in unresolved_spec.get("passed", ()):
+    if "awaits" not in unresolved_spec.get("data", ()) or row.wait_state.conditions_met:
         return True
     root, awaits = list_run_ancestry(tick, row.run)[-1], unresolved_spec["data"]["awaits"]
     if root.id != row.run and any(condition.keys() & {"runs", "days", "times"} for condition in awaits):
         zone = _get_run_zone(tick, root)
         awaits = [{"zone": zone, **condition} for condition in awaits]
     conditions = render_conditions(awaits, build_context(unresolved_spec, results), root, tick.new_evaluation_budget())
-    if unresolved_spec.get("waited", {}).get("asked") != (digest := compute_short_digest(dump_json(conditions))):
-        unresolved_spec["waited"] = {"asked": digest, "since": tick.now.isoformat()}
-    if "met" in unresolved_spec["waited"]:
-        update_wait_state(tick, row, unresolved_spec, met=True)
+    last, digest = row.wait_state.last_await, compute_short_digest(dump_json(conditions))
+    if last is None or last.digest != digest:
+        tick.update_wait_state(row, last_await=AwaitRecord(digest, tick.now))
+    elif last.is_met:
+        tick.update_wait_state(row, conditions_met=True)
         return True
-    start_wait(tick, row, unresolved_spec, AWAITS_WAIT, conditions)
+    start_wait(tick, row, WaitType.AWAITS, conditions)
     if row.parent is not None:  # A waiting item occupies no slot, and the conditions of later items may already be met.
         tick.state.maps.mark_pending(TaskRef(row.run, row.parent))
         tick.state.schedule_poll(tick.now)
@@ -161,20 +139,11 @@ def _get_run_zone(tick: Tick, run: RunRow) -> Json:
 
 def assign_defer_token(tick: Tick, row: TaskRow) -> None:
     """Give each try of a `defer` task its own token. An attempt that replaces a lost one reuses the token."""
-    unresolved_spec = parse_unresolved_spec(row) if '"defer"' in row.spec else None
-    if (
-        unresolved_spec is not None
-        and "defer" in unresolved_spec["data"]
-        and unresolved_spec["passed"].get("tries") != row.tries
-    ):
+    state = row.wait_state
+    if row.policy.uses_events and state.token_tries != row.tries and "defer" in row.parse_spec().get("data", ()):
         token = f"{row.run}.{row.n}.{tick.config.rng.getrandbits(128):032x}"
-        update_wait_state(
-            tick,
-            row,
-            unresolved_spec,
-            tries=row.tries,
-            tokens=[*unresolved_spec["passed"].get("tokens", ()), token][-_MAX_DEFER_TOKENS:],
-        )
+        tokens = (*state.defer_tokens, token)[-_MAX_DEFER_TOKENS:]
+        tick.update_wait_state(row, token_tries=row.tries, defer_tokens=tokens)
 
 
 def check_cache(tick: Tick, row: TaskRow) -> bool:
@@ -182,39 +151,41 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
 
     If not, the task is waiting for a cache lookup, or has failed because its cache key cannot be computed.
     """
+    state = row.wait_state
+    if not row.policy.uses_events or state.leader_ticket is not None or state.cache_attempt is not None:
+        return True
     unresolved_spec = parse_unresolved_spec(row)
-    cache, wait_state = unresolved_spec["data"].get("cache"), unresolved_spec["passed"]
-    if cache is None or "leads" in wait_state or "errand" in wait_state:
+    if (cache := unresolved_spec.get("data", {}).get("cache")) is None:
         return True
     try:
         body, key = _compute_cache_key(tick, row, unresolved_spec)
-        if body.get("inputs") and cache["key"] == "auto" and "inputs" not in wait_state:
-            update_wait_state(
-                tick, row, unresolved_spec, errand={"digest": body["inputs"], "fast": cache["inputs"] == "fast"}
-            )
-            return True
     except TaskFailedError as error:
         tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return False
-    stale_hit = (
-        {"gone": wait_state["hit"]["ticket"], "counted": wait_state["hit"]["counted"]} if "hit" in wait_state else {}
-    )
-    requested_at = wait_state.get("asked_at", tick.now.isoformat())
-    update_wait_state(
-        tick, row, unresolved_spec, hit=None, released=None, key=key, outputs=body.get("outputs"), asked_at=requested_at
-    )
+    if body.get("inputs") and cache["key"] == "auto" and state.inputs_digest is None:
+        tick.update_wait_state(row, cache_attempt={"digest": body["inputs"], "fast": cache["inputs"] == "fast"})
+        return True
     condition = {
-        "sort": CACHE_WAIT,
+        "type": WaitType.CACHE,
         "key": key,
         "ttl": cache["ttl"],
         "workflow": row.workflow,
         "task": row.name,
-        **stale_hit,
+        "queue": _compute_queue_digest(tick, row, body),
     }
-    condition["queue"] = _compute_queue_digest(tick, row, body)
-    if "released" in wait_state:
-        condition |= {"counted": "waited", "handovers": wait_state["handovers"]}
-    start_wait(tick, row, unresolved_spec, CACHE_WAIT, [condition], ticket=wait_state.get("released"))
+    if state.cache_hit is not None:  # The files of that result could not be copied.
+        condition |= {"missing": state.cache_hit.ticket, "counted": state.cache_hit.counted}
+    if state.released_ticket is not None:
+        condition |= {"counted": "waited", "handovers": state.handovers}
+    tick.update_wait_state(
+        row,
+        cache_key=key,
+        cache_outputs=tuple(body.get("outputs") or ()),
+        first_lookup_at=state.first_lookup_at or tick.now,
+        cache_hit=None,
+        released_ticket=None,
+    )
+    start_wait(tick, row, WaitType.CACHE, [condition], ticket=state.released_ticket)
     return False
 
 
@@ -245,13 +216,18 @@ def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, A
     """
     results, root = tick.get_upstream_results(row.run, unresolved_spec), list_run_ancestry(tick, row.run)[-1]
     # Use an empty `defer` token, because the token must not affect the cache key.
-    body = resolve_spec(
-        {**unresolved_spec, "passed": {"tokens": [""]}}, results, eval_budget=tick.new_evaluation_budget()
-    )
+    without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
+    body = resolve_spec(without_token, results, eval_budget=tick.new_evaluation_budget())
     callers = _list_callers(tick, row.run) if unresolved_spec["data"]["cache"]["scope"] == "task" else []
     budget = RenderBudget(eval_budget=tick.new_evaluation_budget())
     return body, compute_cache_key(
-        unresolved_spec, body, build_context(unresolved_spec, results), root, callers=callers, budget=budget
+        unresolved_spec,
+        body,
+        build_context(unresolved_spec, results),
+        root,
+        inputs_digest=row.wait_state.inputs_digest,
+        callers=callers,
+        budget=budget,
     )
 
 
@@ -292,16 +268,12 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
     With `join: any`, another dependency may have finished since the lookup and changed the key.
     """
     try:
-        return not unresolved_spec["task_numbers"] or _compute_cache_key(tick, row, unresolved_spec)[
-            1
-        ] == unresolved_spec["passed"].get("key")
+        return (
+            not unresolved_spec["task_numbers"]
+            or _compute_cache_key(tick, row, unresolved_spec)[1] == row.wait_state.cache_key
+        )
     except TaskFailedError:
         return False
-
-
-def get_approval_cause(row: TaskRow) -> str | None:
-    """Return the `cause` that keeps an approved task from needing approval again when it is queued again."""
-    return None if row.policy.approve is None else APPROVED_CAUSE
 
 
 def repeat_attempt(
@@ -309,15 +281,4 @@ def repeat_attempt(
 ) -> None:
     """End an attempt without counting it as a try, and schedule another one."""
     tick.record_attempt(row, Transition.REPEAT, cause, message)
-    tick.transition(
-        row,
-        Transition.REPEAT,
-        due_at=tick.now + delay,
-        worker=None,
-        instance_id=None,
-        dispatched_at=None,
-        started_at=None,
-        cause=get_approval_cause(row),
-        message=None,
-        exit_code=None,
-    )
+    tick.schedule_attempt(row, Transition.REPEAT, tick.now + delay)

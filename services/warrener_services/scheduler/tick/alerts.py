@@ -140,10 +140,10 @@ def _build_deadline_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
             return [missed]
 
 
-def build_run_end_alerts(run: RunRow, occasions: str) -> list[Alert]:
-    """Return the notification for the owner of a finished run, if `occasions` (its `notify` setting) requests one."""
+def build_run_end_alerts(run: RunRow) -> list[Alert]:
+    """Return the notification for the owner of a finished run, if its `notify` setting requests one."""
     failed = run.state == RunState.FAILED
-    if "ended" not in occasions and not (failed and "failed" in occasions):
+    if "ended" not in run.notify_events and not (failed and "failed" in run.notify_events):
         return []
     outcome = "was cancelled" if run.state == RunState.CANCELLED else f"has {run.state}"
     tasks = f"; {run.failed:,} of {run.tasks:,} tasks failed" if run.failed else ""

@@ -10,7 +10,6 @@ from warrener.core.ids import RunId, RunKey
 from warrener.core.run_states import (
     COUNTS_AS_CANCELLED,
     FINAL_RUN_STATES,
-    HALTED_PREFIX,
     RunState,
     RunTransition,
     apply_run_transition,
@@ -183,7 +182,7 @@ class TickRuns:
             self._state.affinity_anchors.pop(run.id, None)
             self.ended.append(run)
             if run.notify is not None:
-                self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run, run.notify))
+                self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
             if run.parent is not None:
                 self.ended_children.append(run)
         if run.state in _EVENT_STATES:
@@ -246,9 +245,5 @@ class TickRuns:
         active = [run for run in counted.values() if run.unfinished]
         return (
             [run for run in active if run.unfinished <= (run.final_task_count or 0)],
-            [
-                run
-                for run in active
-                if run.failed and run.on_failure is not None and not run.on_failure.startswith(HALTED_PREFIX)
-            ],
+            [run for run in active if run.failed and run.on_failure is not None and not run.halted],
         )

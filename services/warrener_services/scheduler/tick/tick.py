@@ -16,7 +16,7 @@ import json
 import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -64,6 +64,9 @@ MAX_CHANGED_TASKS = 5_000
 """A tick that has created or changed this many tasks postpones further work, because all other runs wait for it."""
 MAX_PLANNING_COST = 500_000_000
 """A tick also postpones further work when its planning cost reaches this value, which is about half a second."""
+_ATTEMPT_FIELDS = dict.fromkeys(
+    ("worker", "instance_id", "dispatched_at", "started_at", "cause", "message", "exit_code")
+)
 
 
 @dataclass(slots=True)
@@ -193,7 +196,7 @@ class Tick:
             )
         if fields.get("scheduling_key", row.scheduling_key) != row.scheduling_key and row.ref in self._changed:
             self._changed[row.ref].key_changed = True
-        row.state = new_state
+        row.state, row.wait_type, row.child_run = new_state, None, None
         for name, value in fields.items():
             setattr(row, name, value)
         if throttle is not None and (change := is_active(row) - was_active):
@@ -331,10 +334,19 @@ class Tick:
         """Record a failed attempt, and schedule a retry after a delay."""
         self.record_attempt(row, Transition.RETRY, cause, message, exit_code, worker=worker)
         self.retried[row.ref] = self.changes.attempts.ended[-1]
-        self.transition(
-            row, Transition.RETRY, due_at=self.now + delay, tries=row.tries + 1, worker=None, instance_id=None,
-            dispatched_at=None, started_at=None, cause=cause, message=message, exit_code=exit_code,
-        )  # fmt: skip
+        due_at = self.now + delay
+        self.schedule_attempt(
+            row, Transition.RETRY, due_at, tries=row.tries + 1, cause=cause, message=message, exit_code=exit_code
+        )
+
+    def schedule_attempt(self, row: TaskRow, transition: Transition, due_at: datetime, **fields: Any) -> None:
+        """End a task's current attempt, which the caller has recorded, and make the task wait for its next one."""
+        self.transition(row, transition, due_at=due_at, **(_ATTEMPT_FIELDS | fields))
+
+    def update_wait_state(self, row: TaskRow, **fields: Any) -> None:
+        """Replace fields of a task's `WaitState`."""
+        self.mark_dirty(row)
+        row.wait_state = replace(row.wait_state, **fields)
 
     def reset_resume_point(self, row: TaskRow) -> None:
         """Make a task's next attempt start from scratch, without an earlier checkpoint, child run or progress."""

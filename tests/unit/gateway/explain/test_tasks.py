@@ -10,7 +10,7 @@ import pytest
 from warrener.api.admin import SuspensionView, WorkerView
 from warrener.core.ids import RunId, WorkerName
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskFlag, TaskState
+from warrener.core.task_states import TaskFlag, TaskState, WaitType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskRow
 from warrener.messages.usage import ProgressSnapshot
@@ -83,10 +83,13 @@ def test_long_dependency_list_is_truncated() -> None:
     ("fields", "description"),
     [
         ({}, "It is waiting for its items"),
-        ({"kind": "workflow", "message": "run d1zpagaeg9nc67d9"}, "its child run d1zpagaeg9nc67d9"),
+        ({"kind": "workflow", "child_run": "d1zpagaeg9nc67d9"}, "its child run d1zpagaeg9nc67d9"),
         ({"kind": "approve", "spec": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
         ({"kind": "approve", "spec": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
-        ({"policy": parse_policy('{"approve":{}}'), "message": "it waits"}, f"`warrener tasks approve {RUN_ID}/plot`"),
+        (
+            {"policy": parse_policy('{"approve":{}}'), "wait_type": WaitType.APPROVAL},
+            f"`warrener tasks approve {RUN_ID}/plot`",
+        ),
     ],
 )
 def test_deferred_task_explains_what_it_waits_for(fields: dict[str, Any], description: str) -> None:

@@ -1,0 +1,129 @@
+"""The progress of a task through its `awaits` conditions, the result cache and `defer`.
+
+A task passes these steps in order, and skips those that its workflow does not use:
+
+1. It waits until its `awaits` conditions are met.
+2. If its cache key depends on input files, a cache attempt hashes them.
+3. It looks up its cache key. On a hit, it succeeds, after a cache attempt has copied the output files if there are any.
+   Otherwise it follows the task that is already computing the result, or becomes the leader that computes it.
+4. It runs. If it has `defer`, it may then wait for a callback or for an external job.
+
+Each wait has a random ticket, and a wakeup applies only if it carries the task's current ticket.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import datetime
+from functools import cached_property
+
+from pydantic import TypeAdapter
+
+from warrener.core.json_utils import Json
+
+
+@dataclass(frozen=True, slots=True)
+class AwaitRecord:
+    """A task's latest wait for its `awaits` conditions. If it waits for the same conditions again, this wait continues.
+
+    Attributes:
+        digest: The digest of the rendered conditions.
+        started_at: When the wait began. Timeouts and lookback periods count from then.
+        is_met: Whether the conditions were met.
+    """
+
+    digest: str
+    started_at: datetime
+    is_met: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CacheHit:
+    """A cached result that a task has found.
+
+    Attributes:
+        output: The cached output, as JSON.
+        producer: The `run`, `n` and `attempt` that computed the result.
+        ticket: The ticket under which the result is stored.
+        counted: The outcome under which the lookup was counted in the cache statistics.
+        message: The status message that the task gets when it succeeds.
+    """
+
+    output: str
+    producer: dict[str, Json]
+    ticket: str
+    counted: str
+    message: str
+
+
+@dataclass(frozen=True)
+class WaitState:
+    """The value of a task's `wait_state` column.
+
+    Attributes:
+        ticket: The ticket of the wait that is in progress.
+        conditions_met: Whether the task has passed its `awaits` conditions. Each iteration of a loop checks them again.
+        last_await: The latest wait for those conditions. It survives a revision of the task.
+        awaited: The values that met the conditions, as JSON. They also survive a revision.
+        inputs_digest: The digest of the input files, which is part of the cache key.
+        cache_key: The key that the task has looked up.
+        cache_outputs: The output files to copy after a cache hit.
+        first_lookup_at: When the task first looked up its key.
+        leader_ticket: The ticket under which the task is the leader that computes the result.
+        released_ticket: The ticket under which it has just given up that role.
+        handovers: How often it has given up that role.
+        cache_hit: The result whose files are being copied, or could not be copied.
+        cache_attempt: The request for the worker, if the next attempt is a cache attempt.
+        defer_tokens: The callback tokens of the task's recent tries, oldest first.
+        token_tries: The value of the task's `tries` when it got the last token.
+        external_job_id: The ID of the external job that the task has launched.
+    """
+
+    ticket: str | None = None
+    conditions_met: bool = False
+    last_await: AwaitRecord | None = None
+    awaited: str | None = None
+    inputs_digest: str | None = None
+    cache_key: str | None = None
+    cache_outputs: tuple[str, ...] = ()
+    first_lookup_at: datetime | None = None
+    leader_ticket: str | None = None
+    released_ticket: str | None = None
+    handovers: int = 0
+    cache_hit: CacheHit | None = None
+    cache_attempt: dict[str, Json] | None = None
+    defer_tokens: tuple[str, ...] = ()
+    token_tries: int | None = None
+    external_job_id: str | None = None
+
+    @property
+    def history(self) -> WaitState:
+        """The part of the state that is kept when the task starts over."""
+        return WaitState(last_await=self.last_await, awaited=self.awaited)
+
+    @property
+    def template_values(self) -> dict[str, Json]:
+        """The variables `awaited` and `defer_token`, as far as the task has them."""
+        values = {} if self.awaited is None else {"awaited": json.loads(self.awaited)}
+        return {**values, "defer_token": self.defer_tokens[-1]} if self.defer_tokens else values
+
+    @cached_property
+    def text(self) -> str | None:
+        """The stored form: the fields that differ from their defaults as JSON, or None if there are none."""
+        fields = _ADAPTER.dump_python(self, exclude_defaults=True)
+        # Unlike pydantic, the standard library can encode any string, including a file name with a lone surrogate.
+        return json.dumps(fields, separators=(",", ":"), default=datetime.isoformat) if fields else None
+
+
+_ADAPTER = TypeAdapter(WaitState)
+INITIAL_WAIT_STATE = WaitState()
+
+
+def parse_wait_state(text: str) -> WaitState:
+    """Parse the `wait_state` column of a task.
+
+    Raises:
+        ValueError: If the text is corrupt.
+    """
+    return _ADAPTER.validate_python(json.loads(str(text)))

@@ -1,0 +1,41 @@
+"""Tests for the stored form of a task's wait state."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+
+from warrener.scheduling.wait_state import AwaitRecord, CacheHit, WaitState, parse_wait_state
+
+NOW = datetime(2030, 1, 2, 3, 4, 5, 6, tzinfo=UTC)
+STATE = WaitState(
+    ticket="t",
+    last_await=AwaitRecord("digest", NOW, is_met=True),
+    awaited='[{"n":1}]',
+    cache_outputs=("out/\udc80",),
+    first_lookup_at=NOW,
+    cache_hit=CacheHit("null", {"run": "r", "n": 0, "attempt": 1}, "u", "hits", "cache hit"),
+    cache_attempt={"digest": ["in"], "fast": False},
+    defer_tokens=("old", "new"),
+    token_tries=0,
+)
+
+
+def test_initial_state_is_stored_as_null() -> None:
+    assert WaitState().text is None
+
+
+def test_state_survives_a_round_trip() -> None:
+    assert parse_wait_state(STATE.text or "") == STATE
+
+
+def test_history_keeps_only_the_awaited_values_and_the_last_wait() -> None:
+    assert STATE.template_values == {"awaited": [{"n": 1}], "defer_token": "new"}
+    assert STATE.history == WaitState(last_await=STATE.last_await, awaited=STATE.awaited)
+
+
+@pytest.mark.parametrize("text", ["", "{", "[]", '{"handovers": "many"}'])
+def test_corrupt_state_is_rejected(text: str) -> None:
+    with pytest.raises(ValueError):
+        parse_wait_state(text)
