@@ -209,6 +209,7 @@ def build_task_view(
     """Build the summary view of a task. For a map, `items` is its size and its number of items in each state."""
     return TaskView(
         **{name: getattr(row, name) for name in _TASK_FIELDS},
+        task_queue=row.task_queue,
         items=None if items is None else MapItemsView(size=items[0], counts=items[1]),
         progress=None if usage is None else parse_progress(usage.progress),
     )
