@@ -18,23 +18,18 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
+from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
+from typing import Any, NamedTuple, NoReturn, Self
 
 import yaml
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json
 from warrener.core.run_states import InterimRunResult
 from warrener.workflow.loader import load_workflow, parse_plain_scalar
 from warrener.workflow.planning.definition import WorkflowDefinition
-
-if TYPE_CHECKING:
-    from warrener.core.json_utils import Json
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from warrener.core.json_utils import Json
-
+from warrener.workflow.templates.compiler import RUN_FIELDS
 
 _ESCAPES = {"\\": "\\\\", "'": "\\'", "{": "\\x7b", "}": "\\x7d", "\n": "\\n", "\r": "\\r"}
 """Characters that must be escaped in a template's string literal. Unescaped line endings would be normalized."""
@@ -149,15 +144,9 @@ class Task:
 
     name: str
     _: KW_ONLY
-    env: Mapping[str, Any] | None = None
-    stage: Iterable[Mapping[str, Any]] | None = None
-    job: Mapping[str, Any] | None = None
-    call: Mapping[str, Any] | None = None
-    external: Mapping[str, Any] | None = None
-    switch: Mapping[str, Any] | None = None
-    workflow: Workflow | str | None = None
-    params: Mapping[str, Any] | None = None
-    needs: Iterable[Task | Edge | Mapping[str, Any] | str] = ()
+    task_class: str | None = None
+    """The YAML field `class`."""
+    description: str | None = None
     join: str | None = None
     when: Reference | str | bool | None = None
     handles_failure: bool | None = None
@@ -165,38 +154,44 @@ class Task:
     for_each: Mapping[str, Any] | Iterable[Any] | Reference | str | None = None
     delay: timedelta | float | str | None = None
     approve: Mapping[str, Any] | bool | None = None
-    awaits: Iterable[Mapping[str, Any]] | Mapping[str, Any] | None = None
-    produces: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
-    cache: Mapping[str, Any] | bool | None = None
-    defer: Mapping[str, Any] | bool | None = None
     generates_tasks: bool | None = None
-    generated_by: str | None = None
     repeat: Mapping[str, Any] | None = None
     cleanup: Mapping[str, Any] | None = None
     abort_on: Mapping[str, Any] | None = None
     sets_result: bool | None = None
     group: str | None = None
-    site: str | None = None
-    description: str | None = None
     priority: int | None = None
     slots: int | None = None
     timeout: timedelta | float | str | None = None
     lease: timedelta | float | str | None = None
     start_timeout: timedelta | float | str | None = None
     deadline: timedelta | float | str | None = None
-    start_timeout_from: str | None = None
-    deadline_at: str | None = None
     expected_duration: timedelta | float | str | None = None
     retry: Mapping[str, Any] | int | None = None
     on_lost: str | None = None
     on_site_lost: str | None = None
     limits: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
-    task_class: str | None = None
-    """The YAML field `class`."""
+    site: str | None = None
     requires: Iterable[str] | str | None = None
     prefer: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
     spread: Mapping[str, Any] | None = None
     together: Mapping[str, Any] | None = None
+    start_timeout_from: str | None = None
+    deadline_at: str | None = None
+    generated_by: str | None = None
+    env: Mapping[str, Any] | None = None
+    stage: Iterable[Mapping[str, Any]] | None = None
+    job: Mapping[str, Any] | None = None
+    call: Mapping[str, Any] | None = None
+    switch: Mapping[str, Any] | None = None
+    workflow: Workflow | str | None = None
+    params: Mapping[str, Any] | None = None
+    external: Mapping[str, Any] | None = None
+    awaits: Iterable[Mapping[str, Any]] | Mapping[str, Any] | None = None
+    produces: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
+    cache: Mapping[str, Any] | bool | None = None
+    defer: Mapping[str, Any] | bool | None = None
+    needs: Iterable[Task | Edge | Mapping[str, Any] | str] = ()
 
     def __repr__(self) -> str:
         """Show the fields that are set. `needs` is omitted, because it would print all upstream tasks."""
@@ -249,60 +244,8 @@ class Task:
 
     def to_dict(self) -> dict[str, Json]:
         """Return the task's fields as they appear under its name in YAML."""
-        values = {"class": self.task_class} | {name: getattr(self, name) for name in _TASK_FIELDS}
         needs = self.needs if isinstance(self.needs, (str, Mapping)) else list(self.needs or ())
-        return {name: _to_json(value) for name, value in values.items() if value is not None} | (
-            {"needs": _to_json(needs)} if needs else {}
-        )
-
-
-_TASK_FIELDS = (
-    "description",
-    "join",
-    "when",
-    "handles_failure",
-    "allow_failure",
-    "for_each",
-    "delay",
-    "approve",
-    "generates_tasks",
-    "repeat",
-    "cleanup",
-    "abort_on",
-    "sets_result",
-    "group",
-    "priority",
-    "slots",
-    "timeout",
-    "lease",
-    "start_timeout",
-    "deadline",
-    "expected_duration",
-    "retry",
-    "on_lost",
-    "on_site_lost",
-    "limits",
-    "site",
-    "requires",
-    "prefer",
-    "spread",
-    "together",
-    "start_timeout_from",
-    "deadline_at",
-    "generated_by",
-    "env",
-    "stage",
-    "job",
-    "call",
-    "switch",
-    "workflow",
-    "params",
-    "external",
-    "awaits",
-    "produces",
-    "cache",
-    "defer",
-)
+        return _to_fields({**vars(self), "name": None, "needs": needs or None})
 
 
 class _ReferenceMap(Mapping[str, Reference]):
@@ -357,7 +300,7 @@ class Workflow:
         self.name = name
         self.params = _ReferenceMap("params", params or {})
         """References to the workflow's parameters, by name."""
-        self.run = _ReferenceMap("run", ("id", "logical_time", "owner", "workflow", *InterimRunResult._fields))
+        self.run = _ReferenceMap("run", (*RUN_FIELDS, *InterimRunResult._fields))
         """References to the attributes of the run, such as `id` and `logical_time`."""
         self.item = Reference("item")
         """A reference to the current item of a `for_each` task, unless the task renames the item with `as`."""
@@ -383,8 +326,8 @@ class Workflow:
             "on": on,
             "awaits": awaits,
             "datasets": datasets,
+            "defaults": defaults,
         }
-        self._defaults = defaults
         self._tasks: dict[str, Task] = {}
         self._finally_tasks: list[Task] = []
         # Preserves the key order, empty fields and sub-workflows of a loaded file.
@@ -518,8 +461,6 @@ class Workflow:
         header: dict[str, Json] = _to_json(
             {**self._loaded, **{name: value for name, value in self._header.items() if value}}
         )
-        if self._defaults:
-            header["defaults"] = _to_json(self._defaults)
         if inner := self._build_sub_workflows((*outer, self)):
             header["workflows"] = inner
         if self._finally_tasks:
@@ -555,6 +496,15 @@ class Workflow:
     def to_yaml(self) -> str:
         """Return the workflow as YAML text."""
         return dump_yaml(self.definition())
+
+
+def _to_fields(keywords: Mapping[str, Any]) -> dict[str, Json]:
+    """Convert keyword arguments to the fields of a YAML file, omitting those that are None."""
+    return {
+        "class" if name == "task_class" else name: _to_json(value)
+        for name, value in keywords.items()
+        if value is not None
+    }
 
 
 def _to_keywords(fields: Mapping[str, Any]) -> dict[str, Any]:

@@ -363,23 +363,25 @@ class _YamlTreeBuilder:
             if self._documents > 1:
                 raise _UnsupportedYamlError(event, "a second YAML document begins here; a file can contain only one")
 
+    def _expects_key(self) -> bool:
+        return bool(self._stack) and self._stack[-1].key is None and isinstance(self._stack[-1].value, dict)
+
     def _handle_scalar(self, event: yaml.ScalarEvent) -> None:
-        container = self._stack[-1] if self._stack else None
         self._count_nodes(event, 1)
         self._characters += len(event.value)
-        if container and isinstance(container.value, dict) and container.key is None:
-            self._handle_key(event, container, container.value)
+        if self._expects_key():
+            self._handle_key(event, self._stack[-1])
             return
         value = self._parse_scalar(event, self._record_path(event))
         if event.anchor:
             self._anchors[event.anchor] = (value, 1, len(event.value))
         self._store_value(event, value)
 
-    def _handle_key(self, event: yaml.ScalarEvent, container: _OpenContainer, mapping: dict[str, Json]) -> None:
+    def _handle_key(self, event: yaml.ScalarEvent, container: _OpenContainer) -> None:
         key: str = event.value
         if event.anchor:
             self._anchors[event.anchor] = (key, 1, len(key))
-        if key in mapping:
+        if key in container.value:
             first = self.lines[(*container.path, key)]
             raise _UnsupportedYamlError(event, f"duplicate key '{key[:60]}' (first on line {first}); remove one")
         container.key = key
@@ -403,8 +405,7 @@ class _YamlTreeBuilder:
     def _handle_start(self, event: yaml.MappingStartEvent | yaml.SequenceStartEvent) -> None:
         if event.tag is not None and not event.implicit:
             raise _UnsupportedYamlError(event, f"the YAML tag {event.tag[:60]} is not supported; remove it")
-        container = self._stack[-1] if self._stack else None
-        if container and isinstance(container.value, dict) and container.key is None:
+        if self._expects_key():
             raise _UnsupportedYamlError(event, "a list or mapping cannot be a key; quote keys that begin with { or [")
         if len(self._stack) >= MAX_DEPTH:
             raise _UnsupportedYamlError(event, f"nested more than {MAX_DEPTH} levels deep")
@@ -431,8 +432,7 @@ class _YamlTreeBuilder:
                 event, f"*{name[:60]}: there is no complete anchor &{name[:60]} before this line"
             )
         value, nodes, characters = self._anchors[name]
-        container = self._stack[-1] if self._stack else None
-        if container and isinstance(container.value, dict) and container.key is None:
+        if self._expects_key():
             raise _UnsupportedYamlError(event, "an alias cannot be a key; write the key itself")
         self._count_nodes(event, nodes)
         self._characters += characters

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, TypeVar
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
@@ -96,7 +96,7 @@ _CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
 
 @contextmanager
 def _wrap_template_errors() -> Iterator[None]:
-    """Report an exceeded CPU limit, which can interrupt any part of the parser, as an invalid workflow."""
+    """Report an exceeded CPU limit, which can interrupt parsing and planning anywhere, as an invalid workflow."""
     try:
         yield
     except TemplateError as problem:
@@ -175,7 +175,7 @@ class WorkflowDefinition:
             raise InvalidWorkflowError([f"{locate(('workflows',))}: {message}"])
         if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
             return _parse_cached(text)
-        return cls._parse(json.loads(text), locate, EvaluationBudget())
+        return _parse_definition(json.loads(text), locate, EvaluationBudget())
 
     @classmethod
     def parse_json(cls, text: str) -> WorkflowDefinition:
@@ -185,79 +185,7 @@ class WorkflowDefinition:
     @classmethod
     def load_stored(cls, text: str) -> WorkflowDefinition:
         """Load a stored definition, without repeating the expensive checks that it passed at submission."""
-        return (
-            _load_stored_cached(text)
-            if len(text) <= _MAX_CACHED_LENGTH
-            else cls._parse(json.loads(text), format_location, EvaluationBudget(), accepted=True)
-        )
-
-    @classmethod
-    @_wrap_template_errors()
-    def _parse(
-        cls,
-        definition: dict[str, Any],
-        locate: Callable[[JsonPath], str],
-        eval_budget: EvaluationBudget,
-        parsed_children: Mapping[str, WorkflowDefinition] | None = None,
-        *,
-        accepted: bool = False,
-    ) -> Self:
-        """Validate a definition, and build the `WorkflowDefinition` without copying it.
-
-        `parsed_children` holds the sub-workflows if they have already been validated. `eval_budget` is shared by the
-        constant templates of the definition and of all its sub-workflows.
-        """
-        problems: list[Problem] = []
-        inner, child_errors = definition.get("workflows") or {}, list[str]()
-        children: Mapping[str, WorkflowDefinition]
-        if parsed_children is None:
-            children, child_errors = _parse_sub_workflows(
-                propagate_code(inner, definition.get("code"), problems),
-                problems,
-                locate,
-                eval_budget,
-                accepted=accepted,
-            )
-        else:
-            children = {name: parsed_children[name] for name in inner if name in parsed_children}
-        workflow = fields.parse_workflow_spec(definition, problems)
-        tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
-        if not accepted:
-            problems.extend(find_constant_date_formats(definition))
-            problems.extend(() if problems or workflow is None else find_unrendered_templates(definition))
-            validate_constant_templates(tasks, eval_budget, problems)
-            _validate_schedule_and_trigger(
-                definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None
-            )
-        problems.extend(_validate_child_concurrency(children))
-        total_tasks = _count_total_tasks(tasks, children)
-        if parsed_children is None and total_tasks > MAX_TOTAL_TASKS and not accepted:
-            message = (
-                f"the workflow has {total_tasks:,} tasks including its sub-workflows; "
-                f"the maximum is {MAX_TOTAL_TASKS:,}"
-            )
-            problems.append(Problem(("workflows",), message))
-        if problems or child_errors or workflow is None:
-            raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
-        finally_count = sum(task.plan.policy.is_finally for task in tasks) or None
-        return cls(
-            workflow.name,
-            workflow.version,
-            _compute_digest(definition, children),
-            definition,
-            workflow.params,
-            finally_count,
-            workflow.on_failure,
-            workflow.groups,
-            children,
-            total_tasks,
-            _collect_limits(tasks, children),
-            _collect_classes(tasks, children),
-            workflow.concurrency,
-            _uses_cache(workflow.tasks, children),
-            _collect_unbounded_groups(tasks, children),
-            tasks,
-        )
+        return _load_stored_cached(text) if len(text) <= _MAX_CACHED_LENGTH else _parse_text(text, accepted=True)
 
     @property
     def task_names(self) -> tuple[str, ...]:
@@ -279,10 +207,8 @@ class WorkflowDefinition:
         filled = resolve_params(self.params, params)
         context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
         eval_budget = eval_budget or EvaluationBudget()
-        try:
+        with _wrap_template_errors():
             tasks, size = plan_tasks(self._tasks, context, run.priority, eval_budget)
-        except TemplateError as problem:  # The CPU limit can interrupt any template.
-            raise InvalidWorkflowError([f"workflow: {problem}"]) from problem
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
         return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
@@ -337,18 +263,84 @@ class WorkflowDefinition:
         return dict(zip(RUN_FIELDS, (run.id, timestamp, run.owner, self.name), strict=True))
 
 
-_parse_cached = LruCache(
-    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget()),  # noqa: SLF001
-    capacity_chars=_CACHE_CAPACITY_CHARS,
-)
+def _parse_text(text: str, *, accepted: bool = False) -> WorkflowDefinition:
+    return _parse_definition(json.loads(text), format_location, EvaluationBudget(), accepted=accepted)
+
+
+_parse_cached = LruCache(_parse_text, capacity_chars=_CACHE_CAPACITY_CHARS)
+_load_stored_cached = LruCache(partial(_parse_text, accepted=True), capacity_chars=_CACHE_CAPACITY_CHARS)
 _parse_json_cached = LruCache(
     lambda text: WorkflowDefinition.parse(json.loads(text)), capacity_chars=_CACHE_CAPACITY_CHARS
 )
 
-_load_stored_cached = LruCache(
-    lambda text: WorkflowDefinition._parse(json.loads(text), format_location, EvaluationBudget(), accepted=True),  # noqa: SLF001  # noqa: SLF001
-    capacity_chars=_CACHE_CAPACITY_CHARS,
-)
+
+@_wrap_template_errors()
+def _parse_definition(
+    definition: dict[str, Any],
+    locate: Callable[[JsonPath], str],
+    eval_budget: EvaluationBudget,
+    parsed_children: Mapping[str, WorkflowDefinition] | None = None,
+    *,
+    accepted: bool = False,
+) -> WorkflowDefinition:
+    """Validate a definition, and build the `WorkflowDefinition` without copying it.
+
+    Args:
+        definition: The workflow as JSON.
+        locate: Formats the location of a problem.
+        eval_budget: Is shared by the constant templates of the definition and of all its sub-workflows.
+        parsed_children: For a sub-workflow, the sub-workflows that have already been validated.
+        accepted: Whether to skip the checks that the definition has already passed at submission.
+    """
+    problems: list[Problem] = []
+    inner, child_errors = definition.get("workflows") or {}, list[str]()
+    if parsed_children is None:
+        bodies = propagate_code(inner, definition.get("code"), problems)
+        children, child_errors = _parse_sub_workflows(bodies, problems, locate, eval_budget, accepted=accepted)
+    else:
+        children = {name: parsed_children[name] for name in inner if name in parsed_children}
+    workflow = fields.parse_workflow_spec(definition, problems)
+    tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
+    if not accepted:
+        problems.extend(find_constant_date_formats(definition))
+        problems.extend(() if problems or workflow is None else find_unrendered_templates(definition))
+        validate_constant_templates(tasks, eval_budget, problems)
+        _validate_schedule_and_trigger(
+            definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None
+        )
+    # A child run with a concurrency key could end up waiting for its parent.
+    problems.extend(
+        Problem(("workflows", name, "concurrency"), "allowed only in the top-level workflow; use limits instead")
+        for name, child in children.items()
+        if child.concurrency is not None
+    )
+    total_tasks = _count_total_tasks(tasks, children)
+    if parsed_children is None and total_tasks > MAX_TOTAL_TASKS and not accepted:
+        message = f"the workflow has {total_tasks:,} tasks including its sub-workflows"
+        problems.append(Problem(("workflows",), f"{message}; the maximum is {MAX_TOTAL_TASKS:,}"))
+    if problems or child_errors or workflow is None:
+        raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
+    policies = [task.plan.policy for task in tasks]
+    classes = frozenset(policy.task_class for policy in policies if policy.task_class)
+    unbounded_groups = frozenset(policy.group for policy in policies if policy.group)
+    return WorkflowDefinition(
+        name=workflow.name,
+        version=workflow.version,
+        digest=_compute_digest(definition, children),
+        definition=definition,
+        params=workflow.params,
+        finally_count=sum(policy.is_finally for policy in policies) or None,
+        on_failure=workflow.on_failure,
+        groups=workflow.groups,
+        children=children,
+        total_task_count=total_tasks,
+        limits=_collect_limits(tasks, children),
+        classes=classes.union(*(child.classes for child in children.values())),
+        concurrency=workflow.concurrency,
+        uses_cache=_uses_cache(workflow.tasks, children),
+        unbounded_groups=unbounded_groups.union(*(child.unbounded_groups for child in children.values())),
+        _tasks=tasks,
+    )
 
 
 def _validate_schedule_and_trigger(
@@ -378,27 +370,6 @@ def _uses_cache(tasks: Sequence[TaskSpec], children: Mapping[str, WorkflowDefini
         children[task.spec["name"]].uses_cache if task.kind is TaskKind.WORKFLOW else "cache" in task.data
         for task in tasks
     )
-
-
-def _collect_unbounded_groups(
-    tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]
-) -> frozenset[str]:
-    own = frozenset(filter(None, (task.plan.policy.group for task in tasks)))
-    return own.union(*(child.unbounded_groups for child in children.values()))
-
-
-def _collect_classes(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> frozenset[str]:
-    own = frozenset(task.plan.policy.task_class for task in tasks) - {""}
-    return own.union(*(child.classes for child in children.values()))
-
-
-def _validate_child_concurrency(children: Mapping[str, WorkflowDefinition]) -> Iterator[Problem]:
-    """Yield a problem for each sub-workflow with `concurrency`, because it could end up waiting for its parent."""
-    for name, child in children.items():
-        if child.concurrency is not None:
-            yield Problem(
-                ("workflows", name, "concurrency"), "allowed only in the top-level workflow; use limits instead"
-            )
 
 
 def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowDefinition]) -> str:
@@ -440,7 +411,7 @@ def _parse_sub_workflows(
     for name in sort_sub_workflows(bodies, calls, problems):
         locate_inner = partial(lambda name, path: locate(("workflows", name, *path)), name)
         try:  # Sub-workflows share their parsed children, because a hundred copies would take a gigabyte.
-            found[name] = WorkflowDefinition._parse(  # noqa: SLF001
+            found[name] = _parse_definition(
                 build_sub_definition(name, bodies, calls), locate_inner, eval_budget, found, accepted=accepted
             )
         except InvalidWorkflowError as error:
@@ -542,78 +513,53 @@ def _bind_task(shared: ParsedTask, n: int, name: str, edges: TaskEdges) -> Parse
     """Return a copy of a parsed task with its own number, name and dependencies. The spec remains shared."""
     conditions = {need: condition for need, condition in edges.items() if condition is not None}
     plan = replace(shared.plan, n=n, name=name, needs=tuple(edges), conditions=conditions)
-    return ParsedTask(
-        plan,
-        shared.references,
-        shared.is_constant,
-        shared.when,
-        shared.task_numbers,
-        shared.for_each,
-        shared.repeat,
-        shared.data,
-    )
+    return replace(shared, plan=plan)
 
 
 def _parse_task(
     n: int, task: TaskSpec, task_refs: TaskReferences, numbers: Mapping[str, int], problems: list[Problem]
 ) -> ParsedTask:
-    spec, references, for_each = task.spec, task_refs.task, task.for_each
-    plain = task.when is None and for_each is None and task.repeat is None and not task.data
-    data = split_map_data(
-        task.data, None if for_each is None else for_each.name, [task.chain.upstream] if task.chain else []
-    )
-    constant = plain and references == TemplateReferences() and task.kind not in WORKERLESS_KINDS
-    if constant:
+    spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
+    is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
+    is_constant = is_plain and references == TemplateReferences() and not is_workerless
+    if is_constant:
         spec = validate_spec(task.kind, spec, task.spec_path, problems)
+        is_constant = not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, task.spec, ()))
     plan = TaskPlan(
-        n,
-        task.name,
-        task.kind,
-        task.scheduling_key,
-        (),
-        spec,
-        references.is_deferred
-        or references.attempt
-        or task.kind in WORKERLESS_KINDS
-        or _varies_by_attempt(task.policy),
-        task.priority,
-        task.slots,
-        task.policy,
-        serialize_spec(spec, task.spec_path, problems),
+        n=n,
+        name=task.name,
+        kind=task.kind,
+        scheduling_key=task.scheduling_key,
+        needs=(),
+        spec=spec,
+        is_unresolved=references.is_deferred or references.attempt or is_workerless or _varies_by_attempt(task.policy),
+        priority=task.priority,
+        slots=task.slots,
+        policy=task.policy,
+        spec_json=serialize_spec(spec, task.spec_path, problems),
         explicit_fields=task.explicit_fields,
         templated_limits=task.templated_limits,
     )
-    task_numbers = {name: numbers[name] for name in sorted(references.tasks | task_refs.items.tasks)}
-    if task.chain is not None:
-        followed = task.chain.upstream
-        task_numbers.pop(followed, None)  # Each item reads the result of its own upstream item.
-        chain_fields = {
-            "as": task.chain.item_name, "task": followed, "of": numbers[followed], "first": numbers[task.chain.root],
-        }  # fmt: skip
-        return ParsedTask(
-            plan,
-            references,
-            is_constant=False,
-            when=task.when,
-            task_numbers=task_numbers,
-            for_each=ParsedForEach(chain_fields, TemplateReferences()),
-            data=data,
-        )
-    found = None
-    if for_each is not None:
-        declared = for_each.model_dump(by_alias=True, exclude_defaults=True)
-        templated = {"templated": True} if for_each.templated_lists else {}
-        found = ParsedForEach({"as": for_each.name, **declared, **templated}, task_refs.items)
+    # Each item of a chained map reads the result of its own upstream item, and not that of the whole upstream map.
+    followed = {task.chain.upstream} if task.chain else set()
+    task_numbers = {name: numbers[name] for name in sorted((references.tasks | task_refs.items.tasks) - followed)}
+    for_each = _parse_for_each(task, task_refs.items, numbers)
     repeat = None if task.repeat is None else task.repeat.to_dict()
-    return ParsedTask(
-        plan, references, constant and not _has_templates(task), task.when, task_numbers, found, repeat, data
-    )
+    data = split_map_data(task.data, None if task.for_each is None else task.for_each.name, followed)
+    return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, repeat, data)
+
+
+def _parse_for_each(task: TaskSpec, references: TemplateReferences, numbers: Mapping[str, int]) -> ParsedForEach | None:
+    if (chain := task.chain) is not None:
+        link = {"task": chain.upstream, "of": numbers[chain.upstream], "first": numbers[chain.root]}
+        return ParsedForEach({"as": chain.item_name, **link}, references)
+    if (for_each := task.for_each) is None:
+        return None
+    declared = for_each.model_dump(by_alias=True, exclude_defaults=True)
+    templated = {"templated": True} if for_each.templated_lists else {}
+    return ParsedForEach({"as": for_each.name, **declared, **templated}, references)
 
 
 def _varies_by_attempt(policy: TaskPolicy) -> bool:
     """Return whether the spec that is dispatched for a task may differ between attempts."""
     return bool(policy.retry.change) or policy.repeats or policy.uses_events
-
-
-def _has_templates(task: TaskSpec) -> bool:
-    return any("{{" in text for _, text in list_spec_templates(task.kind, task.spec, ()))

@@ -42,33 +42,41 @@ def find_file_conflicts(
     reachability: Sequence[Reachability] | None,
     groups: Mapping[str, int],
 ) -> Iterator[Problem]:
-    """Yield a problem for each output that another task, or another item of the same task, may use concurrently."""
-    yield from _find_embedded_conflicts(tasks, edges, reachability or [{}] * len(tasks), groups)
-    yield from _conflicting_destinations(tasks, edges, reachability, groups)
-    files = list(dict.fromkeys(file for n, task in enumerate(tasks) for file in _iter_file_uses(n, task)))
-    if reachability is None or not any(file.is_output for file in files):
+    """Yield a problem for each file that another task, or another item of the same task, may use concurrently."""
+    graph = _TaskGraph(tasks, edges, reachability, groups)
+    yield from _find_embedded_conflicts(graph)
+    yield from _find_staging_conflicts(graph)
+    yield from _find_output_conflicts(graph)
+
+
+def _find_output_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
+    """Yield a problem for each declared output of a job that overlaps with an input or output of a concurrent job."""
+    files = list(dict.fromkeys(file for n, task in enumerate(graph.tasks) for file in _iter_file_uses(n, task)))
+    if graph.reachability is None or not any(file.is_output for file in files):
         return
     for file in files:
-        task = tasks[file.n]
-        if file.is_output and _has_parallel_items(task) and not _are_serialized(task, task, groups):
-            item = task.for_each.name if task.for_each else task.chain.item_name if task.chain else ""
-            message = f"every item would write {file.text}; make the name unique, for example with {{{{ {item} }}}}"
-            yield Problem((*task.spec_path, "outputs"), message)
-    ordering = _TaskOrdering(edges)
+        task = graph.tasks[file.n]
+        if file.is_output and graph.has_concurrent_items(task):
+            yield Problem((*task.spec_path, "outputs"), _format_item_conflict(task, file.text))
+    ordering = _TaskOrdering(graph.edges)
     for writer, file in islice(_iter_overlapping_pairs(files), _MAX_SEARCH_STEPS):
         if ordering.is_exhausted:
             return
-        first, other = tasks[writer.n], tasks[file.n]
-        is_certain = (
-            not are_mutually_exclusive(reachability[writer.n], reachability[file.n])
-            and first.policy.is_finally == other.policy.is_finally
-        )
-        if is_certain and not _are_serialized(first, other, groups) and not ordering.has_ordering(writer.n, file.n):
+        if graph.may_overlap(writer.n, file.n, ordering):
+            first, other = graph.tasks[writer.n], graph.tasks[file.n]
             message = (
                 f"'{first.name}' may write {writer.text} at the same time; "
                 "make one of the two tasks depend on the other"
             )
             yield Problem((*other.spec_path, "outputs" if file.is_output else "inputs"), f"{file.text}: {message}")
+
+
+def _get_item_name(task: TaskSpec) -> str:
+    return task.for_each.name if task.for_each else ""
+
+
+def _format_item_conflict(task: TaskSpec, file: str) -> str:
+    return f"every item would write {file}; make the name unique, for example with {{{{ {_get_item_name(task)} }}}}"
 
 
 def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
@@ -80,44 +88,31 @@ def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
                 yield _FileUse(n, normalize_path(text), field == "outputs")
 
 
-def _conflicting_destinations(
-    tasks: Sequence[TaskSpec],
-    edges: Sequence[TaskEdges],
-    reachability: Sequence[Reachability] | None,
-    groups: Mapping[str, int],
-) -> Iterator[Problem]:
+def _find_staging_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
     """Yield a problem for each file that stage tasks, or the items of one task, would copy from different sources."""
     writers: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
-    for n, task in enumerate(tasks):
-        for source, to in _staged_files(task):
-            item = task.for_each.name if task.for_each else task.chain.item_name if task.chain else ""
-            varies = TEMPLATE_OPEN in source and item in compile_template(source).references.names
-            if varies and _has_parallel_items(task) and not _are_serialized(task, task, groups):
-                says = f"every item would write {to}; make the name unique, for example with {{{{ {item} }}}}"
-                yield Problem(task.spec_path, says)
+    for n, task in enumerate(graph.tasks):
+        for source, to in _iter_staged_files(task):
+            varies = TEMPLATE_OPEN in source and _get_item_name(task) in compile_template(source).references.names
+            if varies and graph.has_concurrent_items(task):
+                yield Problem(task.spec_path, _format_item_conflict(task, to))
             writers[to][source].append(n)
-    if reachability is None:
+    if graph.reachability is None:
         return
-    ordering = _TaskOrdering(edges)
-    rivals = (
+    ordering = _TaskOrdering(graph.edges)
+    candidates = (
         (to, pair)
         for to, by_source in writers.items()
         for some, others in combinations(by_source.values(), 2)
         for pair in product(some, others)
     )
-    for to, (n, m) in islice(rivals, _MAX_SEARCH_STEPS):
-        first, other = tasks[n], tasks[m]
-        is_sure = (
-            n != m
-            and not are_mutually_exclusive(reachability[n], reachability[m])
-            and first.policy.is_finally == other.policy.is_finally
-        )
-        if is_sure and not _are_serialized(first, other, groups) and not ordering.has_ordering(n, m):
-            says = f"'{first.name}' may stage another file to {to} at the same time; use different destinations"
-            yield Problem(other.spec_path, says)
+    for to, (n, m) in islice(candidates, _MAX_SEARCH_STEPS):
+        if n != m and graph.may_overlap(n, m, ordering):
+            message = f"'{graph.tasks[n].name}' may stage another file to {to} at the same time"
+            yield Problem(graph.tasks[m].spec_path, f"{message}; use different destinations")
 
 
-def _staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
+def _iter_staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
     """Yield the source and destination of each single file that a stage task copies to a fixed destination."""
     items = (
         task.spec.get("items")
@@ -134,17 +129,12 @@ def _staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
             yield source, to if has_scheme(to) else normalize_path(to)
 
 
-def _find_embedded_conflicts(
-    tasks: Sequence[TaskSpec],
-    edges: Sequence[TaskEdges],
-    reachability: Sequence[Reachability],
-    groups: Mapping[str, int],
-) -> Iterator[Problem]:
+def _find_embedded_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
     """Yield a problem for each entry of `files` that another task could overwrite while its own task is running."""
-    ordering, pairs = None, 0
+    tasks, ordering, pairs = graph.tasks, None, 0
     for path, embedded, outputs in _find_contested_paths(tasks):
         ordering = ordering or _TaskOrdering(
-            [_get_guaranteed_edges(task, task_edges) for task, task_edges in zip(tasks, edges, strict=True)]
+            [_get_guaranteed_edges(task, task_edges) for task, task_edges in zip(tasks, graph.edges, strict=True)]
         )
         sides = [*embedded, outputs]
         candidates = (
@@ -152,13 +142,7 @@ def _find_embedded_conflicts(
         )
         for n, m in candidates:
             first, other, pairs = tasks[n], tasks[m], pairs + 1
-            is_safe = (
-                first.policy.is_finally != other.policy.is_finally
-                or are_mutually_exclusive(reachability[n], reachability[m])
-                or _are_serialized(first, other, groups)
-                or ordering.has_ordering(n, m)
-            )
-            if not is_safe or ordering.is_exhausted or pairs > _MAX_SEARCH_STEPS:
+            if graph.may_overlap(n, m, ordering) or ordering.is_exhausted or pairs > _MAX_SEARCH_STEPS:
                 message = (
                     f"'{other.name}' may write a different {path} to the run directory while this task runs; "
                     "rename one of the files, or declare `outputs` to give this task its own directory"
@@ -219,16 +203,34 @@ def _iter_overlapping_pairs(files: Sequence[_FileUse]) -> Iterator[tuple[_FileUs
                     yield (file, other) if file.is_output else (other, file)
 
 
-def _has_parallel_items(task: TaskSpec) -> bool:
-    if task.for_each is None:
-        return task.chain is not None
-    over = task.for_each.over
-    return task.for_each.max_parallel != 1 and not (isinstance(over, (list, tuple)) and len(over) < 2)  # noqa: PLR2004
+class _TaskGraph(NamedTuple):
+    """Determines which tasks can run at the same time. `reachability` is None if the graph is too large to analyze."""
 
+    tasks: Sequence[TaskSpec]
+    edges: Sequence[TaskEdges]
+    reachability: Sequence[Reachability] | None
+    groups: Mapping[str, int]
 
-def _are_serialized(first: TaskSpec, other: TaskSpec, groups: Mapping[str, int]) -> bool:
-    """Return whether a group limit prevents the two tasks from running at the same time."""
-    return any(groups.get(group) == 1 for group in {*first.policy.groups} & {*other.policy.groups})
+    def may_overlap(self, n: int, m: int, ordering: _TaskOrdering) -> bool:
+        """Return whether nothing is known to keep two tasks from running at the same time."""
+        first, other = self.tasks[n], self.tasks[m]
+        return not (
+            first.policy.is_finally != other.policy.is_finally
+            or (self.reachability is not None and are_mutually_exclusive(self.reachability[n], self.reachability[m]))
+            or self._are_serialized(first, other)
+            or ordering.has_ordering(n, m)
+        )
+
+    def has_concurrent_items(self, task: TaskSpec) -> bool:
+        """Return whether a task is a map whose items may run at the same time."""
+        if task.for_each is None or self._are_serialized(task, task):
+            return False
+        over = task.for_each.over
+        return not isinstance(over, (list, tuple)) or len(over) > 1
+
+    def _are_serialized(self, first: TaskSpec, other: TaskSpec) -> bool:
+        """Return whether a group limit, such as a map's `max_parallel`, lets only one of the tasks run at a time."""
+        return any(self.groups.get(group) == 1 for group in {*first.policy.groups} & {*other.policy.groups})
 
 
 class _TaskOrdering:

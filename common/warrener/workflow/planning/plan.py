@@ -28,7 +28,7 @@ from warrener.workflow.planning.map_items import (
     chunk_items,
     resolve_items,
 )
-from warrener.workflow.planning.unresolved_spec import build_unresolved_spec, render_spec, validate_spec
+from warrener.workflow.planning.unresolved_spec import render_spec, validate_spec
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflow.spec.task import format_invalid_limit_name
 from warrener.workflow.templates.compiler import (
@@ -71,7 +71,7 @@ class TaskPlan:
     """The plan for one task of a run.
 
     `n` is the task's number, counted from 0 in definition order, and `needs` holds the numbers of its upstream tasks.
-    `section` is the task spec that is dispatched to a worker, or an unresolved spec if `is_unresolved` is true. Several
+    `spec` is the task spec that is dispatched to a worker, or an unresolved spec if `is_unresolved` is true. Several
     runs may share the spec, so it must never be modified.
     """
 
@@ -146,7 +146,7 @@ class ParsedTask:
     plan: TaskPlan
     references: TemplateReferences
     is_constant: bool
-    """Whether `plan.section` contains no templates, and so is already the final task spec."""
+    """Whether `plan.spec` contains no templates, and so is already the final task spec."""
     when: str | None = None
     """The expression that decides whether the task runs."""
     task_numbers: Mapping[str, int] = field(default_factory=dict)
@@ -156,6 +156,10 @@ class ParsedTask:
     """The `repeat` settings, as returned by `RepeatSpec.to_dict`."""
     data: Mapping[str, Json] = field(default_factory=dict)
     """The task's data fields, as returned by `split_map_data`."""
+
+    @property
+    def spec_path(self) -> JsonPath:
+        return "tasks", self.plan.name, self.plan.kind.value
 
 
 def plan_tasks(
@@ -172,7 +176,9 @@ def plan_tasks(
     tasks, size = [], 0
     eval_budget.cost += _TASK_COST * len(parsed)
     for task in parsed:
-        planned = _plan_task(task, known, priority, eval_budget, problems)
+        planned = _plan_task(task, known, eval_budget, problems)
+        if priority is not None and priority != planned.priority:
+            planned = replace(planned, priority=priority)
         tasks.append(planned)
         size += len(planned.spec_json) + sum(len(text) for _, text in planned.items)
         if size > MAX_PLAN_BYTES:
@@ -212,28 +218,21 @@ def validate_constant_conditions(parsed: Sequence[ParsedTask], eval_budget: Eval
             break
         references = task.references if task.for_each is None else task.references | task.for_each.references
         if (task.when or task.for_each) and not (references.params or references.run) and len(problems) <= MAX_PROBLEMS:
-            _plan_task(task, {"params": {}, "run": {}}, None, eval_budget, problems)
+            _plan_task(task, {"params": {}, "run": {}}, eval_budget, problems)
     return problems
 
 
 def _plan_task(
-    task: ParsedTask,
-    known: dict[str, dict[str, Json]],
-    priority: int | None,
-    eval_budget: EvaluationBudget,
-    problems: list[Problem],
+    task: ParsedTask, known: dict[str, dict[str, Json]], eval_budget: EvaluationBudget, problems: list[Problem]
 ) -> TaskPlan:
-    plan = task.plan
     if task.for_each is not None:
-        return _plan_map(task, task.for_each, known, priority, eval_budget, problems)
-    if task.is_constant and (priority is None or priority == plan.priority):
-        return plan
-    spec, templated = (plan.spec, False) if task.is_constant else _render_or_defer(task, known, eval_budget, problems)
-    text = plan.spec_json if task.is_constant else serialize_spec(spec, ("tasks", plan.name, plan.kind.value), problems)
-    if not task.is_constant:
-        eval_budget.cost += _SPEC_COST + len(text)
-    chosen = plan.priority if priority is None else priority
-    return replace(plan, spec=spec, is_unresolved=templated, priority=chosen, spec_json=text)
+        return _plan_map(task, task.for_each, known, eval_budget, problems)
+    if task.is_constant:
+        return task.plan
+    spec, is_unresolved = _render_or_defer(task, known, eval_budget, problems)
+    text = serialize_spec(spec, task.spec_path, problems)
+    eval_budget.cost += _SPEC_COST + len(text)
+    return replace(task.plan, spec=spec, is_unresolved=is_unresolved, spec_json=text)
 
 
 def serialize_spec(spec: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> str:
@@ -259,7 +258,7 @@ def _render_or_defer(
     Return the spec and whether it is unresolved. Templates that can already be rendered are evaluated now to find
     errors early, unless `when` may prevent the task from running.
     """
-    plan, path, references = task.plan, ("tasks", task.plan.name, task.plan.kind.value), task.references
+    plan, path, references = task.plan, task.spec_path, task.references
     guarded = task.when is not None and not _is_true_at_submission(task, known, eval_budget, problems)
     if not guarded:
         context, later = {**known, "attempt": 1, **FIRST_ITERATION_CONTEXT}, references.is_deferred
@@ -270,25 +269,21 @@ def _render_or_defer(
         if not plan.is_unresolved:
             return body, False
     repeat = {} if task.repeat is None else {"repeat": dict(task.repeat), "item": dict(FIRST_ITERATION_CONTEXT)}
-    return build_unresolved_spec(task, known, when=task.when if guarded else None, **repeat), True
+    return _build_unresolved_spec(task, known, when=task.when if guarded else None, **repeat), True
 
 
-def _plan_map(  # noqa: PLR0917 - the arguments of _plan_task, plus for_each
+def _plan_map(
     task: ParsedTask,
     for_each: ParsedForEach,
     known: dict[str, dict[str, Json]],
-    priority: int | None,
     eval_budget: EvaluationBudget,
     problems: list[Problem],
 ) -> TaskPlan:
     """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
     plan, fields, when = task.plan, dict(for_each.fields), task.when
-    path: JsonPath = ("tasks", plan.name)
     follows = "of" in fields  # The task follows the items of another map.
-    if (when is not None and follows) or (
-        when is not None and fields["as"] in compile_expression(when).references.names
-    ):
-        fields["when"], when = when, None
+    if when is not None and (follows or fields["as"] in compile_expression(when).references.names):
+        fields["when"], when = when, None  # The condition is evaluated for each item.
     elif when is not None and _is_true_at_submission(task, known, eval_budget, problems):
         when = None
     chunks: tuple[ItemChunk, ...] = ()
@@ -296,7 +291,7 @@ def _plan_map(  # noqa: PLR0917 - the arguments of _plan_task, plus for_each
         try:
             items = resolve_items(fields, known, RenderBudget(eval_budget, MAX_ITEMS_CHARS))
         except TemplateError as problem:
-            problems.append(Problem((*path, "for_each"), str(problem)))
+            problems.append(Problem(("tasks", plan.name, "for_each"), str(problem)))
             return plan
         chunks = tuple(chunk_items(items))
         fields = {name: value for name, value in fields.items() if name not in ITEM_SOURCE_FIELDS} | {
@@ -306,18 +301,46 @@ def _plan_map(  # noqa: PLR0917 - the arguments of _plan_task, plus for_each
             _validate_rendered_spec(task, {**known, "attempt": 1, fields["as"]: items[0]}, eval_budget, problems)
     else:
         task = replace(task, references=task.references | for_each.references)
-    unresolved_spec = build_unresolved_spec(task, known, when=when, for_each=fields)
-    text = serialize_spec(unresolved_spec, (*path, plan.kind.value), problems)
+    unresolved_spec = _build_unresolved_spec(task, known, when=when, for_each=fields)
+    text = serialize_spec(unresolved_spec, task.spec_path, problems)
     eval_budget.cost += _SPEC_COST + len(text)
-    chosen = plan.priority if priority is None else priority
-    return replace(plan, spec=unresolved_spec, is_unresolved=True, priority=chosen, spec_json=text, items=chunks)
+    return replace(plan, spec=unresolved_spec, is_unresolved=True, spec_json=text, items=chunks)
+
+
+def _build_unresolved_spec(
+    task: ParsedTask, context: Mapping[str, Mapping[str, Json]], **extra: Json
+) -> dict[str, Json]:
+    """Build the unresolved spec of a task.
+
+    `extra` may contain `when` (if it is still undecided), `for_each`, and `repeat` together with the variables of the
+    first iteration as `item`. Values of None are omitted.
+    """
+    plan, references, params = task.plan, task.references, context["params"]
+    # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
+    uses_run_status = plan.policy.is_finally and (references.is_deferred or "made_by" in extra.get("for_each", ()))
+    return {
+        "template": dict(plan.spec),
+        "task": plan.name,
+        "kind": plan.kind.value,
+        "task_numbers": dict(task.task_numbers),
+        "known": {
+            "params": dict(params)
+            if "*" in references.params
+            else {name: params[name] for name in sorted(references.params)},
+            "run": {name: context["run"][name] for name in sorted(references.run)},
+        },
+        **({"attempt": True} if references.attempt or plan.policy.retry.change or plan.policy.repeats else {}),
+        **({"attempt": True, "run_status": {}} if uses_run_status else {}),
+        **({"attempt": True, **task.data} if task.data else {}),
+        **{name: value for name, value in extra.items() if value is not None},
+    }
 
 
 def _validate_rendered_spec(
     task: ParsedTask, context: Mapping[str, Json], eval_budget: EvaluationBudget, problems: list[Problem]
 ) -> None:
     """Add the problems that the task's spec would have if it were rendered with `context`."""
-    plan, path = task.plan, ("tasks", task.plan.name, task.plan.kind.value)
+    plan, path = task.plan, task.spec_path
     later = task.references.is_deferred
     found: list[Problem] = []
     spec = render_spec(plan.kind, plan.spec, context, path, found, eval_budget=eval_budget, keep_deferred=later)
@@ -380,14 +403,8 @@ def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budg
     """
     key = _render_name(template, context, eval_budget, ("concurrency", "key"))
     if not key.strip() or len(key) > _MAX_CONCURRENCY_KEY_LENGTH or not key.isprintable():
-        raise InvalidWorkflowError(
-            [
-                (
-                    f"concurrency.key: expected text of 1 to {_MAX_CONCURRENCY_KEY_LENGTH} characters, "
-                    f"got {describe_value(key)}"
-                )
-            ]
-        )
+        message = f"expected text of 1 to {_MAX_CONCURRENCY_KEY_LENGTH} characters, got {describe_value(key)}"
+        raise InvalidWorkflowError([f"concurrency.key: {message}"])
     return key
 
 

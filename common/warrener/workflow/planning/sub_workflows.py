@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from graphlib import TopologicalSorter
 from typing import Any
 
 from warrener.core.json_utils import Json
@@ -56,20 +57,11 @@ def sort_sub_workflows(bodies: Mapping[str, Json], call_graph: CallGraph, proble
         problems.append(Problem(("workflows", names[cycle[0]]), f"the sub-workflows form a cycle: {chain}"))
         return []
     depth: dict[int, int] = {}
-    sorted_names: list[str] = []
-    pending = list(reversed(range(len(names))))
-    while pending:
-        n = pending[-1]
-        if unvisited := [callee for callee in calls[n] if callee not in depth]:
-            pending.extend(unvisited)
-            continue
-        pending.pop()
-        if n not in depth:
-            depth[n] = 1 + max((depth[callee] for callee in calls[n]), default=0)
-            sorted_names.append(names[n])
+    for n in TopologicalSorter(dict(enumerate(calls))).static_order():
+        depth[n] = 1 + max((depth[callee] for callee in calls[n]), default=0)
     if depth and max(depth.values()) > MAX_NESTING_DEPTH:
         problems.append(Problem(("workflows",), f"sub-workflows are nested more than {MAX_NESTING_DEPTH} levels deep"))
-    return sorted_names
+    return [names[n] for n in depth]
 
 
 def build_sub_definition(name: str, bodies: Mapping[str, Any], call_graph: CallGraph) -> dict[str, Json]:

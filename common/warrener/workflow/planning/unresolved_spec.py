@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from pydantic import ValidationError
 
@@ -32,15 +32,9 @@ from warrener.core.validation import (
     to_source_path,
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
-from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflow.spec.kinds import KIND_SPECS, LITERAL_FIELDS
-from warrener.workflow.templates.compiler import (
-    TemplateReferences,
-    compile_expression,
-    evaluate_condition,
-    render_value,
-)
+from warrener.workflow.templates.compiler import compile_expression, evaluate_condition, render_value
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError, to_text
 
 if TYPE_CHECKING:
@@ -50,59 +44,6 @@ TaskResults = Mapping[str, Mapping[str, Json]]
 """The results of tasks by name. Each has a `state`, and an `output` if the task succeeded."""
 _MAP_ONLY_FIELDS = ("for_each", "when", "data")
 _EMPTY: Mapping[str, Json] = {}
-
-
-class _TaskPlanLike(Protocol):
-    @property
-    def name(self) -> str: ...
-    @property
-    def kind(self) -> TaskKind: ...
-    @property
-    def spec(self) -> Mapping[str, Json]: ...
-    @property
-    def policy(self) -> TaskPolicy: ...
-
-
-class ParsedTaskLike(Protocol):
-    """A parsed task: its plan, the names that its templates use, and the numbers of the tasks that they refer to."""
-
-    @property
-    def plan(self) -> _TaskPlanLike: ...
-    @property
-    def references(self) -> TemplateReferences: ...
-    @property
-    def task_numbers(self) -> Mapping[str, int]: ...
-    @property
-    def data(self) -> Mapping[str, Json]: ...
-
-
-def build_unresolved_spec(
-    task: ParsedTaskLike, context: Mapping[str, Mapping[str, Json]], **extra: Json
-) -> dict[str, Json]:
-    """Build the unresolved spec of a task.
-
-    `extra` may contain `when` (if it is still undecided), `for_each`, and `repeat` together with the variables of the
-    first iteration as `item`. Values of None are omitted.
-    """
-    plan, references, params = task.plan, task.references, context["params"]
-    # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
-    uses_run_status = plan.policy.is_finally and (references.is_deferred or "made_by" in extra.get("for_each", ()))
-    return {
-        "template": dict(plan.spec),
-        "task": plan.name,
-        "kind": plan.kind.value,
-        "task_numbers": dict(task.task_numbers),
-        "known": {
-            "params": dict(params)
-            if "*" in references.params
-            else {name: params[name] for name in sorted(references.params)},
-            "run": {name: context["run"][name] for name in sorted(references.run)},
-        },
-        **({"attempt": True} if references.attempt or plan.policy.retry.change or plan.policy.repeats else {}),
-        **({"attempt": True, "run_status": {}} if uses_run_status else {}),
-        **({"attempt": True, **task.data} if task.data else {}),
-        **{name: value for name, value in extra.items() if value is not None},
-    }
 
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:

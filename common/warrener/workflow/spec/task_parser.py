@@ -234,9 +234,8 @@ class TaskParser:
             shared = self._parse_task(name, raw, path)
             if shared is None:
                 return TaskSpec(name, TaskKind.CALL, SchedulingKey(task_queues.TaskQueue("")), {}, needs)
-            if (
-                len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups
-            ):  # A task with its own implicit group cannot be shared.
+            # A task with its own implicit group cannot be shared.
+            if len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups:
                 self._task_cache[text] = shared
         if shared.policy.handles_failure and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
             text = "handles_failure: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
@@ -463,8 +462,7 @@ def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -
 
 def _get_cache_key(raw: Json) -> str:
     """Return the text of a task without its `needs`."""
-    needs = isinstance(raw, dict) and "needs" in raw
-    return repr({name: value for name, value in raw.items() if name != "needs"} if needs else raw)
+    return repr({name: value for name, value in raw.items() if name != "needs"} if isinstance(raw, dict) else raw)
 
 
 def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.TaskQueue:

@@ -125,9 +125,8 @@ _EXPRESSION_FIELDS = frozenset({"when", "until", "match", "filter", "over", "for
 
 def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Problem]:
     """Yield a problem for each `date` format without a `%` directive. Sub-workflows are checked separately."""
-    if not _CONSTANT_DATE_PATTERN.search(
-        dump_json_unicode(dict(definition))
-    ):  # This costs a third as much as visiting every string.
+    # Searching the whole text first costs a third as much as visiting every string.
+    if not _CONSTANT_DATE_PATTERN.search(dump_json_unicode(dict(definition))):
         return
     advice = "use % directives, such as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
     for path, text in iter_strings({**definition, "workflows": None}, ()):

@@ -18,10 +18,11 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jinja2 import Environment, TemplateSyntaxError, nodes
 
+from warrener.core.json_utils import Json
 from warrener.core.lru_cache import LruCache
 from warrener.core.run_states import InterimRunResult
 from warrener.core.validation import (
@@ -44,10 +45,6 @@ from warrener.workflow.templates.filters import (
     to_text,
     validate_date_format,
 )
-
-if TYPE_CHECKING:
-    from warrener.core.json_utils import Json
-
 
 _MAX_EXCERPT_LENGTH = 60
 # NUL never occurs in a definition, so these delimiters disable Jinja's blocks and comments. As a result, `${#list}` in

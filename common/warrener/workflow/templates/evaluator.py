@@ -7,12 +7,14 @@ type is unsupported. A dot looks up a key in a JSON object, and never accesses a
 from __future__ import annotations
 
 import math
+import operator
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jinja2 import nodes
 
+from warrener.core.json_utils import Json
 from warrener.core.validation import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
 from warrener.workflow.templates.filters import (
     FILTERS,
@@ -23,9 +25,6 @@ from warrener.workflow.templates.filters import (
     check_cpu_limit,
     to_text,
 )
-
-if TYPE_CHECKING:
-    from warrener.core.json_utils import Json
 
 _MAX_MAGNITUDE = 2**63
 _SUGGESTION_COST, _MAX_SUGGESTION_COST = 30_000, 50_000_000
@@ -91,14 +90,10 @@ def _format_missing_key(
     if isinstance(node, nodes.Name) and node.name == "tasks":
         return f"there is no output of task '{format_name(key)}'"
     if key == "output" and container.keys() == {"state"}:
-        return f"{_format_node(node)} has no output, because it is {_format_state(container['state'])}"
+        return f"{_format_node(node)} has no output, because it is {str(container['state']).replace('_', ' ')}"
     names = [*islice(container, MAX_SUGGESTION_CANDIDATES)] if eval_budget.cost < _MAX_SUGGESTION_COST else []
     eval_budget.cost += _SUGGESTION_COST * len(names)
     return f"{_format_node(node)} has no '{format_name(key)}'{suggest_name(key, names) or _format_keys(container)}"
-
-
-def _format_state(state: Json) -> str:
-    return str(state).replace("_", " ")
 
 
 def _format_keys(container: Mapping[str, Json]) -> str:
@@ -165,12 +160,12 @@ TESTS: dict[str, Callable[[Json], bool]] = {
 }
 
 _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
-    "eq": lambda a, b: bool(a == b),
-    "ne": lambda a, b: bool(a != b),
-    "lt": lambda a, b: bool(a < b),
-    "lteq": lambda a, b: bool(a <= b),
-    "gt": lambda a, b: bool(a > b),
-    "gteq": lambda a, b: bool(a >= b),
+    "eq": operator.eq,
+    "ne": operator.ne,
+    "lt": operator.lt,
+    "lteq": operator.le,
+    "gt": operator.gt,
+    "gteq": operator.ge,
     "in": lambda a, b: a in b,
     "notin": lambda a, b: a not in b,
 }
@@ -192,8 +187,8 @@ def _evaluate_comparison(node: Any, context: Mapping[str, Json], budget: RenderB
     return True
 
 
-def _format_incomparable(operator: str, left: Json, right: Json) -> str:
-    if operator in ("in", "notin"):
+def _format_incomparable(op: str, left: Json, right: Json) -> str:
+    if op in ("in", "notin"):
         return f"'in' cannot look for {_describe_type(left)} in {_describe_type(right)}"
     return f"{_describe_type(left)} and {_describe_type(right)} cannot be compared with < or >"
 
@@ -250,11 +245,11 @@ NODE_EVALUATORS: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], Rende
     nodes.Compare: _evaluate_comparison,
     nodes.Concat: _evaluate_concat,
     nodes.Add: _evaluate_add,
-    nodes.Sub: _build_arithmetic(lambda a, b: a - b),
-    nodes.Mul: _build_arithmetic(lambda a, b: a * b),
-    nodes.Div: _build_arithmetic(lambda a, b: a / b),
-    nodes.FloorDiv: _build_arithmetic(lambda a, b: a // b),
-    nodes.Mod: _build_arithmetic(lambda a, b: a % b),
+    nodes.Sub: _build_arithmetic(operator.sub),
+    nodes.Mul: _build_arithmetic(operator.mul),
+    nodes.Div: _build_arithmetic(operator.truediv),
+    nodes.FloorDiv: _build_arithmetic(operator.floordiv),
+    nodes.Mod: _build_arithmetic(operator.mod),
     nodes.Neg: lambda node, c, b: -_require_number(evaluate(node.node, c, b)),
     nodes.Not: lambda node, c, b: not evaluate(node.node, c, b),
     nodes.And: lambda node, c, b: evaluate(node.left, c, b) and evaluate(node.right, c, b),

@@ -271,10 +271,8 @@ def _compare(op: str, left: Any, right: Any) -> bool | None:
             return None
         is_member = _combine([_compare("eq", left, item) for item in right], is_or=True)
         return is_member if op == "in" else _negate(is_member)
-    if op in _ORDERING_OPERATORS or _NUMBER in (
-        _get_type(left),
-        _get_type(right),
-    ):  # A label is always a string, even if it looks like a number, so it has to be parsed here.
+    # A label is always a string, even if it looks like a number, so it has to be parsed here.
+    if op in _ORDERING_OPERATORS or _NUMBER in (_get_type(left), _get_type(right)):
         left, right = (_parse_amount(operand) if isinstance(operand, str) else operand for operand in (left, right))
     if left is None or _get_type(left) != _get_type(right):
         return None
