@@ -16,9 +16,9 @@ from warrener.events.conditions import run_windows
 from warrener.events.consumer import PendingBatches
 from warrener.events.journal import EventJournal
 from warrener.messages.reports import ReportBatch
+from warrener.scheduling.run_throttle import RunThrottle
 from warrener.worker import results
 from warrener.worker.protocol.leases import LeaseTracker
-from warrener.workflow.run_throttle import RunThrottle
 from warrener_services.gateway.events import callbacks
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.handlers import claims, commands, heartbeats, reports
@@ -161,7 +161,7 @@ def _skip_approvals() -> Sequence[Patch]:
 
 def _throttle_nothing() -> Sequence[Patch]:
     """Ignore the concurrency limits of runs and groups."""
-    return [(RunThrottle, "get_capacity", lambda self, row: float("inf"))]
+    return [(RunThrottle, "get_capacity", lambda self, groups: float("inf"))]
 
 
 def _fail_at_checkpoints() -> Sequence[Patch]:

@@ -5,6 +5,7 @@
 - `graph.py`: critical paths and reachability in a task graph.
 - `credit.py`: how many tasks a scheduler dispatches, and in what batch sizes.
 - `limits.py`: named concurrency limits and rate limits.
+- `run_throttle.py`: how many tasks of one run may be active at the same time.
 - `joins.py`: whether a task runs, given the results of its dependencies.
 - `maps.py`: when a map starts more items, and whether it succeeds.
 - `retries.py`: whether and when a failed task is retried.

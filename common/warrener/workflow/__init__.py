@@ -6,7 +6,6 @@ loader.py             loads YAML and the files it references, and reports each p
 spec/                 the models for workflow and task fields, their defaults, and the JSON Schema for editors
 templates/            compiles and evaluates `{{ … }}` templates
 planning/             validates the task graph, and builds and revises the plan of a run
-run_throttle.py       limits how many tasks of one run may execute concurrently
 scheduling_policy.py  the scheduling policy that administrators define
 targets_config.py     the targets and applications that administrators define
 worker_matching.py    matches the requirements of tasks against workers

@@ -11,9 +11,10 @@ from typing import Any, Protocol
 from pydantic import TypeAdapter
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
+from warrener.core.kinds import TaskKind
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import AWAITED_RUN_FAILED, TaskFlag, TaskState, Transition, WaitType
+from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, TaskFlag, TaskState, Transition, WaitType
 from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.ordering import TaskSortKey, Urgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
@@ -150,6 +151,22 @@ class TaskRow:
     @property
     def attempt_ref(self) -> AttemptRef:
         return AttemptRef(self.run, self.n, self.attempt)
+
+
+_ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
+
+
+def has_active_child_run(row: TaskRow) -> bool:
+    """Return whether a task has a child run in progress."""
+    return row.state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW and row.dispatched_at is not None
+
+
+def is_active(row: TaskRow) -> bool:
+    """Return whether a task counts against its run's limits.
+
+    A sub-workflow task counts while its child run is in progress. For a map, the individual items count.
+    """
+    return row.state in _ACTIVE_STATES or has_active_child_run(row)
 
 
 LARGE_COLUMNS = ("message", "output")

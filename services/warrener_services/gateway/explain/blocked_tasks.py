@@ -11,6 +11,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from warrener.scheduling.run_throttle import RunThrottle
+
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.kinds import MAP_GROUP_SUFFIX, TaskKind
@@ -19,12 +21,11 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import WaitRow
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, TaskRow
+from warrener.db.rows.tasks import AttemptRow, TaskRow, is_active
 from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
-from warrener.workflow.run_throttle import RunThrottle, is_active
 from warrener_services.gateway.formatting import (
     format_duration,
     format_list,
@@ -71,7 +72,8 @@ def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> 
     """Load the rows needed to explain these tasks. Groups are counted with the scheduler's own `RunThrottle`."""
     active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.groups else []
     full: dict[str, list[TaskRow]] = {
-        group: [] for group in RunThrottle.from_rows(_get_group_limits(run), active).full_groups
+        group: []
+        for group in RunThrottle.from_active(_get_group_limits(run), (row.policy.groups for row in active)).full_groups
     }
     for row in active:
         for group in full.keys() & row.policy.groups:

@@ -36,10 +36,9 @@ from warrener.db.rows.commands import (
     get_operator_cancel_detail,
 )
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.db.rows.tasks import TaskRow, has_active_child_run
 from warrener.messages.submissions import CancelRunsMessage
 from warrener.workflow.planning.unresolved_spec import list_switch_cases
-from warrener.workflow.run_throttle import has_active_child_run
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child

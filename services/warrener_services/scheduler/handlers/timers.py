@@ -13,10 +13,9 @@ from warrener.core.json_utils import dump_json
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import TaskFlag, TaskState, Transition
-from warrener.db.rows.tasks import TaskRow
+from warrener.db.rows.tasks import TaskRow, has_active_child_run
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
-from warrener.workflow.run_throttle import has_active_child_run
 from warrener.workflow.spec.params import parse_params, resolve_params
 from warrener_services.scheduler.dispatch.candidates import build_placement_nodes
 from warrener_services.scheduler.handlers.claims import can_be_claimed

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from warrener.core.errors import FailureCause
 from warrener.core.task_states import Transition
-from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.run_throttle import is_active
+from warrener.db.rows.tasks import TaskRow, is_active
 from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 

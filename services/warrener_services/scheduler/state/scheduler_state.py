@@ -28,8 +28,8 @@ from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
+from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflow.planning.submission import RunQuotaTracker
-from warrener.workflow.run_throttle import RunThrottle
 from warrener.workflow.scheduling_policy import ActivePolicy
 from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets
 from warrener_services.scheduler.state.attempts import TaskQueueLoad

@@ -38,17 +38,17 @@ from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow
 from warrener.db.rows.events import InboxItemRow, InboxItemType
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, DependencyEdge, TaskChange, TaskRow, UsageRow
+from warrener.db.rows.tasks import AttemptRow, DependencyEdge, TaskChange, TaskRow, UsageRow, is_active
 from warrener.events.topics import format_task_key
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
+from warrener.scheduling.run_throttle import RunThrottle
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import parse_item_chunk
 from warrener.workflow.planning.plan import RunPlan
 from warrener.workflow.planning.task_results import load_task_results
 from warrener.workflow.planning.unresolved_spec import TaskResults
-from warrener.workflow.run_throttle import RunThrottle, is_active
 from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.maps import ActiveMap
@@ -200,7 +200,7 @@ class Tick:
         for name, value in fields.items():
             setattr(row, name, value)
         if throttle is not None and (change := is_active(row) - was_active):
-            throttle.add_active(row, change)
+            throttle.add_active(row.policy.groups, change)
             if change < 0:
                 self.unthrottled_runs.add(row.run)
             self._update_outer_throttles(row.run, throttle)
@@ -276,7 +276,7 @@ class Tick:
         """Return how many more tasks like this one may become active under the `max_parallel` of its run and groups."""
         if not row.policy.groups:
             return math.inf
-        return min(self.get_throttle(row.run).get_capacity(row), self.get_run_capacity(row.run))
+        return min(self.get_throttle(row.run).get_capacity(row.policy.groups), self.get_run_capacity(row.run))
 
     def get_run_capacity(self, run: RunId) -> float:
         """Return how many more tasks a run may start under its own `max_parallel` and that of its ancestor runs.
@@ -307,7 +307,8 @@ class Tick:
         if throttle is None:
             row = self.runs.get_for_update(run)
             maximums = {} if row is None or row.groups is None else json.loads(row.groups)
-            throttle = self.state.throttles[run] = RunThrottle.from_rows(maximums, self.list_run_tasks(run))
+            active = (row.policy.groups for row in self.list_run_tasks(run) if is_active(row))
+            throttle = self.state.throttles[run] = RunThrottle.from_active(maximums, active)
             if row is not None and "" in maximums:
                 self._link_throttle(row, throttle)
         return throttle

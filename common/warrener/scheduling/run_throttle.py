@@ -9,28 +9,10 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from warrener.core.ids import RunId
-from warrener.core.kinds import TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.db.rows.tasks import TaskRow
-
-_ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
-
-
-def has_active_child_run(row: TaskRow) -> bool:
-    """Return whether a task has a child run in progress."""
-    return row.state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW and row.dispatched_at is not None
-
-
-def is_active(row: TaskRow) -> bool:
-    """Return whether a task counts against its run's limits.
-
-    A sub-workflow task counts while its child run is in progress. For a map, the individual items count.
-    """
-    return row.state in _ACTIVE_STATES or has_active_child_run(row)
 
 
 @dataclass(slots=True)
@@ -48,16 +30,12 @@ class RunThrottle:
     """The child runs that may be waiting for a slot, in the order of their requests."""
 
     @classmethod
-    def from_rows(cls, limits: Mapping[str, int], rows: Iterable[TaskRow]) -> RunThrottle:
-        """Create a throttle, and count the run's active tasks."""
-        throttle = cls(limits)
-        for row in rows:
-            if is_active(row):
-                throttle.add_active(row, 1)
-        return throttle
+    def from_active(cls, limits: Mapping[str, int], tasks: Iterable[Sequence[str]]) -> RunThrottle:
+        """Create a throttle for a run, given the groups of each of its active tasks."""
+        return cls(limits, Counter(group for groups in tasks for group in groups))
 
-    def add_active(self, row: TaskRow, delta: int) -> None:
-        for group in row.policy.groups:
+    def add_active(self, groups: Sequence[str], delta: int) -> None:
+        for group in groups:
             self.active[group] += delta
 
     def update_lent(self, run: RunId, child: RunThrottle) -> int:
@@ -69,9 +47,9 @@ class RunThrottle:
         self.active[""] += change
         return change
 
-    def get_capacity(self, row: TaskRow) -> float:
-        """Return how many more tasks in the same groups as this task may become active."""
-        bounded = (self.limits[group] - self.active[group] for group in row.policy.groups if group in self.limits)
+    def get_capacity(self, groups: Sequence[str]) -> float:
+        """Return how many more tasks in these groups may become active."""
+        bounded = (self.limits[group] - self.active[group] for group in groups if group in self.limits)
         return min(bounded, default=math.inf)
 
     @property
