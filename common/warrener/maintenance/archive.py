@@ -38,7 +38,7 @@ from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import parse_wait_state
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
-from warrener.workflow.spec.policy import validate_stored_policy
+from warrener.workflow.spec.placement import validate_stored_policy
 
 _GZIP_HEADER = b"\x1f\x8b\x08"
 _GZIP_WBITS = 16 + zlib.MAX_WBITS

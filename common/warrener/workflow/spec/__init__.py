@@ -6,7 +6,7 @@ task.py             the fields that are common to all tasks
 task_parser.py      parses tasks, and applies the defaults
 kinds.py            the section for each kind of task, such as `env`, `stage`, `job` and `call`
 control_flow.py     `needs`, `for_each` and `repeat`
-policy.py           the rules for running a task, such as retries and timeouts
+placement.py        `requires`, `prefer`, `spread` and `together`
 params.py           parameters, with their types and constraints
 secrets.py          references to secrets
 data.py             waits, data sets and result caching
@@ -14,5 +14,5 @@ external.py         jobs that another system runs
 schedule.py         the schedule of a workflow
 triggers.py         the event trigger of a workflow
 template_checks.py  checks for common mistakes in templates
-json_schema.py      the JSON Schema for editors
+json_schema.py      generates the JSON Schema for editors from these models
 """

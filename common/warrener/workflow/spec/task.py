@@ -55,7 +55,7 @@ from warrener.workflow.spec.data import TaskDataSpec
 from warrener.workflow.spec.external import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflow.spec.kinds import CallSpec, EnvSpec, JobSpec, StageItemSpec, SwitchSpec, TemplateText
 from warrener.workflow.spec.params import ParamDeclarations
-from warrener.workflow.spec.policy import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
+from warrener.workflow.spec.placement import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_template
 

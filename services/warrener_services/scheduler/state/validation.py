@@ -22,7 +22,7 @@ from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.limits import parse_limit_uses
-from warrener.workflow.spec.policy import validate_stored_policy
+from warrener.workflow.spec.placement import validate_stored_policy
 from warrener_services.scheduler.state.scheduler_state import ROW_QUARANTINE_TIME, SchedulerState
 
 log = structlog.get_logger(__name__)
