@@ -11,8 +11,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.scheduling.run_throttle import RunThrottle
-
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.kinds import MAP_GROUP_SUFFIX, TaskKind
@@ -25,6 +23,7 @@ from warrener.db.rows.tasks import AttemptRow, TaskRow, is_active
 from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener_services.gateway.formatting import (
     format_duration,
