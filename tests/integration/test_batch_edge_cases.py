@@ -171,7 +171,7 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
         submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
     namesake = submit("--array=0", f"--job-name={stored.batch.name}")
     rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
-    assert not [row for row in rows if row.phase == "never"]
+    assert not [row for row in rows if row.phase == "unschedulable"]
     await target.kill(started, "cancelled")
     await wait_for_end(target, started)
     await target.clean_up(started)
@@ -272,7 +272,7 @@ async def test_started_batch_unknown_to_slurm_loses_only_pending_attempts(slurm,
     await asyncio.gather(*(start_job(first, counts, ref=ref) for ref in refs(2)))
     submitted = batches(tmp_path)[0] / "submitted"
     slurm.run("scontrol", "release", f"{submitted.read_text()}_0")
-    await wait_until(lambda: any((first.get_attempt_dir(ref) / "end.json").exists() for ref in refs(2)))
+    await wait_until(lambda: any((first.get_attempt_dir(ref) / "exit.json").exists() for ref in refs(2)))
     submitted.unlink()
     later = again(runner=InterceptingRunner(slurm.env, knows_nothing))
     started = [await start_job(later, counts, ref=ref) for ref in refs(2)]
@@ -408,7 +408,7 @@ async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, agai
         assert not [
             row
             for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
-            if row.phase == "never"
+            if row.phase == "unschedulable"
         ]
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
@@ -475,7 +475,7 @@ async def test_unsubmitted_attempt_can_be_killed(again, job) -> None:
 async def test_attempt_waiting_for_secrets_can_be_killed(again, job, tmp_path) -> None:
     first = again()
     started = await start_job(first, job("true", secrets={"PASSWORD": "canary"}))
-    await wait_until((first.get_attempt_dir(REF) / "asks").exists)
+    await wait_until((first.get_attempt_dir(REF) / "secrets").exists)
     later = again()
     await later.kill(started, "cancelled")
     assert (await wait_for_end(later, started)).stop_reason == "cancelled"
@@ -547,7 +547,7 @@ async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, a
 
 
 async def test_replaced_worker_records_no_final_state(slurm, again, job, tmp_path) -> None:
-    old, new = FailoverLeaseDirectory(tmp_path / "keeper"), FailoverLeaseDirectory(tmp_path / "keeper")
+    old, new = FailoverLeaseDirectory(tmp_path / "failover"), FailoverLeaseDirectory(tmp_path / "failover")
     await old.acquire(1)
     deaf = InterceptingRunner(slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None)
     first = again(failover_dir=old, runner=deaf)
@@ -589,7 +589,7 @@ async def test_directory_names_may_contain_special_characters(slurm, job, tmp_pa
 
 @pytest.mark.parametrize(
     "does",
-    ["rm -rf ../site/attempts/*", "cd ../site/attempts/*; rm owner runner; mkdir owner; mkfifo end.json",
+    ["rm -rf ../site/attempts/*", "cd ../site/attempts/*; rm owner runner; mkdir owner; mkfifo exit.json",
      "cd ../site/attempts/*; rm -f *; touch asks stop", "rm -rf ../site/batches", "echo x > ../site/attempts/*/owner"],
 )  # fmt: skip
 async def test_attempt_finishes_even_if_job_destroys_its_files(again, job, tmp_path, does: str) -> None:

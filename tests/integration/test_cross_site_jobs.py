@@ -220,7 +220,7 @@ async def test_doctor_checks_connections_to_other_sites(sites: TwoSites) -> None
 ])  # fmt: skip
 async def test_invalid_input_listing_from_site_starts_no_job(sites: TwoSites, offered: object) -> None:
     (sites.run / "in").write_text("x")
-    sites.then, west = lambda name, answer: offered if name == "begin" else answer, await sites.west()
+    sites.then, west = lambda name, answer: offered if name == "prepare" else answer, await sites.west()
     assert (
         await west.expect_failure(sites.make_cross_site_job(west, "true", inputs=["in"]))
     ).cause is FailureCause.ERROR
@@ -234,7 +234,7 @@ async def test_unconfirmed_output_move_is_awaited_or_rolled_back(sites: TwoSites
     west, id_file = await sites.west(), sites.east.site.root / "site-id"
 
     def unmount(name: str, answer: Any) -> Any:
-        if name == "move" and sites.steps.count(name) == 1:
+        if name == "commit" and sites.steps.count(name) == 1:
             id_file.unlink()
             raise UnavailableError("cut")
         return answer
@@ -302,7 +302,7 @@ async def test_site_without_its_disk_is_unavailable_although_host_responds(sites
 
 
 async def test_job_fails_if_site_reports_offset_beyond_output_size(sites: TwoSites) -> None:
-    sites.then, west = lambda name, answer: {"out": 10**30} if name == "expect" else answer, await sites.west()
+    sites.then, west = lambda name, answer: {"out": 10**30} if name == "list_missing" else answer, await sites.west()
     assert (
         await west.expect_failure(sites.make_cross_site_job(west, "touch out", outputs=["out"]))
     ).cause is FailureCause.ERROR

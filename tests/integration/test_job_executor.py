@@ -210,7 +210,7 @@ class TestCancelled:
         with pytest.raises(asyncio.CancelledError):
             await performing
         assert worker.list_processes(assignment.ref) == []
-        assert json.loads((directory / "end.json").read_text())["stopped"] == reason
+        assert json.loads((directory / "exit.json").read_text())["stop_reason"] == reason
 
     async def test_job_cancelled_repeatedly_during_start_leaves_no_processes(self, worker):
         assignment = worker.make_assignment("sleep 300")
@@ -243,7 +243,7 @@ class TestCancelled:
         with monkeypatch.context() as patch:
             patch.setattr(local, "wait_for_exit", sleeps)
             performing = asyncio.create_task(worker.executor.execute(assignment))
-            await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "end.json").exists)
+            await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "exit.json").exists)
         assignment.stop_reason = reason
         performing.cancel()
         awake.set()
@@ -266,7 +266,7 @@ class TestCancelled:
         monkeypatch.setattr(local.LocalTarget, "start", starts_and_sleeps)
         assignment = worker.make_assignment('echo 7 > "$WARRENER_OUTPUT"')
         performing = asyncio.create_task(worker.executor.execute(assignment))
-        await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "end.json").exists)
+        await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "exit.json").exists)
         assignment.stop_reason = "revoked"
         performing.cancel()
         awake.set()
@@ -323,7 +323,7 @@ class TestRecovered:
             await wait_until(partial(get_command_pid, directory))
             performing.cancel()
             await asyncio.wait({performing})
-            spec, begins, note = (directory / "spec").read_bytes().rpartition(b"\0note=")
+            spec, begins, note = (directory / "spec").read_bytes().rpartition(b"\0metadata=")
             (directory / "spec").write_bytes(spec + begins + damage(note))
         next_instance = worker.restart()
         [left] = await next_instance.executor.recover()

@@ -24,8 +24,14 @@ def directory(tmp_path: Path) -> Path:
 
 def describe(directory: Path, argv: list[str]) -> Path:
     directory.mkdir()
-    records = [*(f"argv={token}" for token in argv), "env=PATH=/usr/bin:/bin", "cwd=/", "keep_bytes=1000", "grace_s=1"]
-    (directory / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in [*records, "mark=1"]))
+    records = [
+        *(f"argv={token}" for token in argv),
+        "env=PATH=/usr/bin:/bin",
+        "cwd=/",
+        "max_log_bytes=1000",
+        "grace_s=1",
+    ]
+    (directory / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in [*records, "process_marker=1"]))
     (directory / "lease").write_text("inf boot\n")
     (directory / "unstarted").touch()
     return directory
@@ -61,7 +67,7 @@ def test_runner_memory_stays_small_with_large_output(tmp_path):
     process = launch(directory)
     try:
         assert process.stdout.readline()
-        wait_until_sync((directory / "printed.3").exists)
+        wait_until_sync((directory / "log.3").exists)
         status = Path(f"/proc/{process.pid}/status").read_text()
         resident = int(status.partition("VmHWM:")[2].split()[0])
         assert resident < 12 * 1024

@@ -57,7 +57,7 @@ def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
 async def test_stop_keeps_result_of_job_that_finished_before_worker_restart(worker, reason):
     directory = await worker.start_and_abandon(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
     (worker.run_dir / "go").touch()
-    await wait_until((directory / "end.json").exists)
+    await wait_until((directory / "exit.json").exists)
     next_instance = worker.restart()
     (left,) = await next_instance.executor.recover()
     work = ActiveAttempt(left, left.ref, 0.0, claimed=True, recovered=True)

@@ -149,7 +149,7 @@ _UNSTARTED_FILE = "unstarted"
 _PROGRESS_BYTES = 4096
 _ATTEMPT_DIR_PATTERN = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
 _SMALL_BYTES = 64 * 1024
-_NOTE_BYTES = 16 * 1024 * 1024
+_MAX_SPEC_BYTES = 16 * 1024 * 1024
 _MIN_FREE_BYTES = 64 * 1024
 """With less free space than this, a disk counts as full."""
 _MAX_PID = 2**22
@@ -169,7 +169,7 @@ log = structlog.get_logger(__name__)
 
 
 def create_attempt_dir(
-    directory: Path, job: Job, note: str, groups: Sequence[Path] = (), *, stop_poll_interval_s: float | None = None,
+    directory: Path, job: Job, metadata: str, groups: Sequence[Path] = (), *, stop_poll_interval_s: float | None = None,
     event_file: Path | None = None, lease_dir: FailoverLeaseDirectory | None = None, sync: bool = True,
 ) -> bool:  # fmt: skip
     """Write the job's inline files, then create the attempt directory atomically and durably.
@@ -179,7 +179,7 @@ def create_attempt_dir(
     Args:
         directory: The attempt directory.
         job: The job to run.
-        note: The metadata to store with the job.
+        metadata: The metadata to store with the job.
         groups: The cgroups that enforce the job's resource limits. Without them, limits apply to each process
             separately.
         stop_poll_interval_s: How often the runner checks for a stop request. `None` means that it is sent a signal
@@ -196,7 +196,7 @@ def create_attempt_dir(
     """
     output = get_output_path(directory)
     spec_bytes = _encode_spec(prepare_checkpoint(job), output, groups) + encode_records(
-        [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"note={note}"]
+        [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"metadata={metadata}"]
     )
     if directory.exists():
         if not has_runner(directory):  # The existing spec may be damaged.
@@ -242,10 +242,10 @@ def _build_polling_records(
 
     They specify which files to poll, how often, and where to announce that the job has finished.
     """
-    records = [] if stop_poll_interval_s is None else [f"heeds_s={stop_poll_interval_s}"]
+    records = [] if stop_poll_interval_s is None else [f"stop_poll_interval_s={stop_poll_interval_s}"]
     if lease_dir is not None and lease_dir.orphan_after_s is not None:
-        records += [f"keeper={lease_dir.heartbeat_file}", f"orphan_after_s={lease_dir.orphan_after_s}"]
-    return records + ([] if event_file is None else [f"news={event_file}"])
+        records += [f"worker_heartbeat_file={lease_dir.heartbeat_file}", f"orphan_after_s={lease_dir.orphan_after_s}"]
+    return records + ([] if event_file is None else [f"end_event_file={event_file}"])
 
 
 def sync_attempt_dirs(directories: Sequence[Path]) -> None:
@@ -280,9 +280,9 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
         *(f"argv={argument}" for argument in job.argv),
         *(f"env={name}={value}" for name, value in env.items()),
         f"cwd={Path(job.directory).absolute()}",
-        f"keep_bytes={job.max_log_bytes}",
+        f"max_log_bytes={job.max_log_bytes}",
         f"grace_s={job.grace_s}",
-        f"mark={_compute_process_marker(output)}",
+        f"process_marker={_compute_process_marker(output)}",
     ]
     if job.timeout_s is not None:
         records.append(f"timeout_s={job.timeout_s}")
@@ -292,13 +292,13 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
     if job.checkpoint is not None:
         records.append(f"checkpoint={' '.join(str(setting) for setting in job.checkpoint if setting is not None)}")
     if job.after is not None:
-        records += [*(f"after={argument}" for argument in job.after.argv), f"after_s={job.after.timeout_s}"]
+        records += [*(f"after={argument}" for argument in job.after.argv), f"after_timeout_s={job.after.timeout_s}"]
         records += ["after_always="] if job.after.always else []
-    records += [f"group={group}" for group in groups]
+    records += [f"cgroup={group}" for group in groups]
     if job.resources.memory_bytes is not None and not groups:
-        records.append(f"data_bytes={job.resources.memory_bytes}")
+        records.append(f"max_memory_bytes={job.resources.memory_bytes}")
     if job.resources.disk_bytes is not None:
-        records.append(f"file_bytes={job.resources.disk_bytes}")
+        records.append(f"max_file_bytes={job.resources.disk_bytes}")
     return encode_records(records)
 
 
@@ -349,12 +349,12 @@ def iter_attempts(attempts: Path) -> Iterator[JobHandle]:
 
 def _load_attempt(ref: AttemptRef, directory: Path) -> JobHandle:
     """Load an attempt from its directory. Damaged metadata is returned as is, and a damaged lease counts as expired."""
-    return JobHandle(ref, _read_note(directory).decode(errors="replace"), _read_lease(directory))
+    return JobHandle(ref, _read_metadata(directory).decode(errors="replace"), _read_lease(directory))
 
 
-def _read_note(directory: Path) -> bytes:
+def _read_metadata(directory: Path) -> bytes:
     """Return the job's metadata, which is the last record of the spec."""
-    return (_read_file(directory, "spec", _NOTE_BYTES) or b"").rpartition(b"\0note=")[2].rstrip(b"\0")
+    return (_read_file(directory, "spec", _MAX_SPEC_BYTES) or b"").rpartition(b"\0metadata=")[2].rstrip(b"\0")
 
 
 def _read_lease(directory: Path) -> float:
@@ -381,7 +381,7 @@ def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
     if record is not None:
         return record
     with contextlib.suppress(FileExistsError, FileNotFoundError), open_directory(directory) as dir_fd:
-        placeholder = f"nobody.{os.getpid()}"
+        placeholder = f"placeholder.{os.getpid()}"
         write_atomically(dir_fd, placeholder, f"{NO_PROCESS.pid} - -\n".encode())
         try:
             os.link(placeholder, "runner", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
@@ -436,10 +436,10 @@ def _may_have_started(directory: Path) -> bool:
 
 
 def read_exit_status(directory: Path) -> JobFinished | None:
-    """Return how an attempt ended, or `None` if the runner has not written a valid `end.json`."""
+    """Return how an attempt ended, or `None` if the runner has not written a valid `exit.json`."""
     try:
-        end = json.loads(_read_file(directory, "end.json") or b"")
-        code, seconds, stopped, error = (end[name] for name in ("exit_code", "seconds", "stopped", "error"))
+        end = json.loads(_read_file(directory, "exit.json") or b"")
+        code, seconds, stopped, error = (end[name] for name in ("exit_code", "duration_s", "stop_reason", "error"))
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
     texts_valid = all(text is None or isinstance(text, str) for text in (stopped, error))

@@ -1,8 +1,8 @@
 """Records at the target which of several workers with the same name is active, and fences the others.
 
-    failover/<worker>/7/       the fencing token: a worker with this name has become active seven times
-    failover/<worker>/alive    the active worker's record; runners use it to detect that their worker is gone
-    failover/<worker>/by/      the hosts of the standby workers
+    failover/<worker>/7/         the fencing token: a worker with this name has become active seven times
+    failover/<worker>/heartbeat  the active worker's record; runners use it to detect that their worker is gone
+    failover/<worker>/standbys/  the hosts of the standby workers
 
 A worker takes the next token by renaming the directory of the previous one. Only one worker can succeed at this, even
 on NFS. All operations work on a full disk, because the active worker must still be able to report results and remove
@@ -45,7 +45,7 @@ class FailoverLeaseDirectory:
         self.directory, self.orphan_after_s = directory.absolute(), orphan_after_s
         self.token = 0
         """The fencing token that this process has acquired, or 0."""
-        self._thread = ThreadPoolExecutor(1, "keeper")
+        self._thread = ThreadPoolExecutor(1, "failover")
         """A dedicated thread. The shared ones may read large files for minutes, which must not delay heartbeats."""
         self._next_check: asyncio.Task[bool] | None = None
         self._check_lock = asyncio.Lock()
@@ -62,7 +62,7 @@ class FailoverLeaseDirectory:
     @property
     def heartbeat_file(self) -> Path:
         """The file whose content keeps changing while the active worker is alive."""
-        return self.directory / "alive"
+        return self.directory / "heartbeat"
 
     def raise_if_fenced(self) -> None:
         """Raise `FencedError` if another process has become active since this one. May also raise `OSError`."""
@@ -97,19 +97,19 @@ class FailoverLeaseDirectory:
     def _read_active_record(self, host: str) -> ActiveWorkerRecord:
         if host:
             self._register_standby(re.sub(r"[^\w.-]", "-", host).lstrip("."))
-        payload, silent_s = b"", 0.0
+        payload, age_s = b"", 0.0
         try:
             with open_directory(self.directory) as dir_fd:
-                payload = read_regular_file("alive", _MAX_RECORD_BYTES, dir_fd=dir_fd)
+                payload = read_regular_file("heartbeat", _MAX_RECORD_BYTES, dir_fd=dir_fd)
         except OSError as error:
             if error.errno not in _MISSING_RECORD_ERRNOS:
                 raise
         with contextlib.suppress(OSError):
-            silent_s = self._probe_disk_time_s() - self.heartbeat_file.stat().st_mtime
-        return ActiveWorkerRecord(self._read_latest_token(), payload.decode(errors="replace"), silent_s)
+            age_s = self._probe_disk_time_s() - self.heartbeat_file.stat().st_mtime
+        return ActiveWorkerRecord(self._read_latest_token(), payload.decode(errors="replace"), age_s)
 
     def _register_standby(self, name: str) -> None:
-        standby_dir = self.directory / "by"
+        standby_dir = self.directory / "standbys"
         with contextlib.suppress(OSError):
             standby_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
             with open_directory(standby_dir) as dir_fd:
@@ -135,14 +135,14 @@ class FailoverLeaseDirectory:
         self.raise_if_fenced()
         with open_directory(self.directory) as dir_fd:
             try:
-                write_atomically(dir_fd, "alive", payload.encode())
+                write_atomically(dir_fd, "heartbeat", payload.encode())
             except IsADirectoryError:  # A job has put a directory there.
-                os.rename("alive", f".{secrets.token_hex(8)}", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
-                write_atomically(dir_fd, "alive", payload.encode())
+                os.rename("heartbeat", f".{secrets.token_hex(8)}", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
+                write_atomically(dir_fd, "heartbeat", payload.encode())
             except OSError:  # The disk may be full, but appending one byte usually still works.
                 _append(dir_fd, b" ")
         now_s = self.heartbeat_file.stat().st_mtime  # All these times come from the file system's clock.
-        standbys = [(entry.name, entry.stat().st_mtime) for entry in (self.directory / "by").glob("[!.]*")]
+        standbys = [(entry.name, entry.stat().st_mtime) for entry in (self.directory / "standbys").glob("[!.]*")]
         return sorted(name for name, at_s in standbys if now_s - at_s < _STANDBY_TTL_S)
 
     def _read_latest_token(self) -> int:
@@ -170,7 +170,7 @@ class FailoverLeaseDirectory:
 
 def _append(directory: int, data: bytes) -> None:
     """Append to the record so that its content changes. Readers ignore trailing spaces."""
-    file = open_for_append("alive", dir_fd=directory)
+    file = open_for_append("heartbeat", dir_fd=directory)
     try:
         os.write(file, data)
     finally:

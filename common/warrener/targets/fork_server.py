@@ -83,6 +83,6 @@ def reap(*_: object) -> None:
 
 if __name__ == "__main__":
     os.chdir("/")
-    set_process_title(b"starter " + os.fsencode(sys.argv[1]))
+    set_process_title(b"fork-server " + os.fsencode(sys.argv[1]))
     signal.signal(signal.SIGCHLD, reap)
     serve(_socket.socket(fileno=0))

@@ -7,8 +7,8 @@ attempt's state:
     no directory                       the attempt is unknown
     directory, no record               it has only been prepared, so it is safe to start
     record, process alive              it is running
-    record and end.json                it has finished
-    record, no process, no end.json    its runner was killed; kill any leftover processes and never restart it
+    record and exit.json               it has finished
+    record, no process, no exit.json   its runner was killed; kill any leftover processes and never restart it
 
 If both the record and the file `unstarted` are missing, the record counts as damaged.
 
@@ -164,7 +164,7 @@ class LocalTarget:
         """The timers that kill runners that fail to stop their jobs in time."""
         self._fork_server = ForkServerClient(self._attempts)
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
-        self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "intents")
+        self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "attempt-writer")
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
         _reject_cluster_options(job)
@@ -180,11 +180,11 @@ class LocalTarget:
                 raise
             return DISK_FULL
 
-    async def _start(self, ref: AttemptRef, job: Job, note: str) -> JobHandle | JobPostponed:
+    async def _start(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
         directory = self.get_attempt_dir(ref)
         try:
             loop = asyncio.get_running_loop()
-            prepare = partial(_prepare_attempt, directory, job, note, self._cgroups, self._lease_dir)
+            prepare = partial(_prepare_attempt, directory, job, metadata, self._cgroups, self._lease_dir)
             if not await loop.run_in_executor(self._write_pool, prepare):
                 async with self._start_semaphore:
                     await self._launch(ref, directory, job)
@@ -196,7 +196,7 @@ class LocalTarget:
                 f"no runner could be started for attempt {ref}: {error}; check the worker's host",
                 blames_host=True,
             ) from error
-        return JobHandle(ref, note, job.lease_until_s)
+        return JobHandle(ref, metadata, job.lease_until_s)
 
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
         exit_tasks = {job.ref: await self._get_exit_task(job.ref) for job in jobs}
@@ -353,13 +353,13 @@ def _reject_cluster_options(job: Job) -> None:
 
 
 def _prepare_attempt(
-    directory: Path, job: Job, note: str, cgroups: CgroupManager | None, lease_dir: FailoverLeaseDirectory | None
+    directory: Path, job: Job, metadata: str, cgroups: CgroupManager | None, lease_dir: FailoverLeaseDirectory | None
 ) -> bool:
     """Create the attempt directory and cgroups, and return whether a runner has already claimed the attempt."""
     if disk.has_runner(directory):
         return True
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
-    if disk.create_attempt_dir(directory, job, note, cgroup_dirs, lease_dir=lease_dir):
+    if disk.create_attempt_dir(directory, job, metadata, cgroup_dirs, lease_dir=lease_dir):
         return False
     taken = disk.has_runner(directory)
     if not taken:

@@ -19,7 +19,7 @@ from warrener.targets.attempt_dir import read_output, read_progress
 from warrener.targets.base import OutputChunk
 
 _STREAMS: Final[tuple[Literal["stdout", "stderr"], ...]] = ("stdout", "stderr")
-_FILE = re.compile(r"printed\.(\d{1,9})")
+_FILE = re.compile(r"log\.(\d{1,9})")
 _FIRST_LINE = re.compile(rb"(\d{1,18}) (\d{1,18})\n")
 _HEAD_BYTES = 5
 _MAX_READ_BYTES = 256 * 1024
@@ -88,7 +88,7 @@ class LocalOutputReader:
         """Switch to a file, and return empty chunks that report how many bytes were dropped before it."""
         self._file_number, self._open = number, False
         try:
-            with open_regular_file(f"printed.{number}", dir_fd=directory) as file:
+            with open_regular_file(f"log.{number}", dir_fd=directory) as file:
                 first = _FIRST_LINE.match(file.read(64))
         except OSError:
             return []
@@ -104,7 +104,7 @@ class LocalOutputReader:
         if not self._open:
             return []
         try:
-            with open_regular_file(f"printed.{self._file_number}", dir_fd=directory) as file:
+            with open_regular_file(f"log.{self._file_number}", dir_fd=directory) as file:
                 file.seek(self._offset)
                 data = file.read(min(max_bytes, _MAX_READ_BYTES) + _HEAD_BYTES)
         except OSError:
@@ -133,7 +133,7 @@ class LocalOutputReader:
 
 
 def _get_file_size(directory: int, number: int) -> int:
-    return os.stat(f"printed.{number}", dir_fd=directory, follow_symlinks=False).st_size
+    return os.stat(f"log.{number}", dir_fd=directory, follow_symlinks=False).st_size
 
 
 def _list_file_numbers(directory: int) -> list[int]:

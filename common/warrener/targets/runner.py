@@ -11,13 +11,13 @@ atomic rename. The command runs as the same user and could tamper with them, so 
 symlinks, without blocking, and only if they are regular files.
 
     spec        what to run, as NUL-terminated `key=value` records; it is on disk before the runner starts, and
-                its last record, `note`, is metadata for the worker
+                its last record, `metadata`, is for the worker
     lease       when the lease expires on the boot-time clock, and the boot ID that this time refers to
     stop        the reason for a stop request; SIGTERM makes the runner check this file
     unstarted   an empty file that the runner removes; it is the only proof that the command never started
     runner      the PID, start time and boot ID of the attempt's only runner; it is created atomically
-    printed.N   the start and the end of the command's output (see `OutputRecorder`)
-    end.json    the exit report; once it exists, none of the command's processes is left
+    log.N       the start and the end of the command's output (see `OutputRecorder`)
+    exit.json   the exit report; once it exists, none of the command's processes is left
 
 Secrets arrive on standard input as `NAME=value` records, and are never written to disk.
 
@@ -74,12 +74,12 @@ KILL_TIMEOUT_S = 30.0  # A process may be stuck in the kernel, so the wait for i
 CHUNK_BYTES = 64 * 1024
 FILE_BYTES = 1024 * 1024  # The maximum amount of output in one log file.
 SMALL_BYTES = 64 * 1024
-END_BYTES = 4096  # Reserved for `end.json`, so that a full disk cannot prevent the exit report.
+END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent the exit report.
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
 RLIMIT_LOCKS = 10  # The `resource` module does not define this constant.
-LIMITS = {"data_bytes": resource.RLIMIT_DATA, "file_bytes": resource.RLIMIT_FSIZE}
+LIMITS = {"max_memory_bytes": resource.RLIMIT_DATA, "max_file_bytes": resource.RLIMIT_FSIZE}
 ERRNO_MESSAGES = {
     2: "there is no such file",
     7: "its arguments and environment are too long",
@@ -95,7 +95,7 @@ NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if th
 
 
 class OutputRecorder:
-    """Writes the command's stdout and stderr, interleaved as they are read, to `printed.0`, `printed.1` and so on.
+    """Writes the command's stdout and stderr, interleaved as they are read, to `log.0`, `log.1` and so on.
 
     Each file starts with a line that gives the number of stdout and stderr bytes before the file. Chunks follow, each
     consisting of `o` or `e` for the stream, a four-byte length, and the data. The number of files is limited: half of
@@ -103,9 +103,9 @@ class OutputRecorder:
     however long the output is.
     """
 
-    def __init__(self, keep_bytes: int) -> None:
-        self._max_file_bytes = max(1, min(FILE_BYTES, keep_bytes // 8))
-        self._max_files = max(4, keep_bytes // self._max_file_bytes)
+    def __init__(self, max_log_bytes: int) -> None:
+        self._max_file_bytes = max(1, min(FILE_BYTES, max_log_bytes // 8))
+        self._max_files = max(4, max_log_bytes // self._max_file_bytes)
         self._file_numbers: list[int] = []
         self._next = 0
         self._file = -1
@@ -137,21 +137,21 @@ class OutputRecorder:
         """Delete the newer half of the files, to make space for the exit report on a full disk."""
         self._close_file()
         while len(self._file_numbers) > self._max_files // 2:
-            remove_file(f"printed.{self._file_numbers.pop()}")
+            remove_file(f"log.{self._file_numbers.pop()}")
 
     def _open_next_file(self) -> None:
         self._close_file()
         number, self._next = self._next, self._next + 1
-        self._file = create_file(f"printed.{number}")
+        self._file = create_file(f"log.{number}")
         self._file_numbers.append(number)
         try:
             self._write(b"%d %d\n" % tuple(self._stream_offsets))
         except OSError:
             self._close_file()
-            remove_file(f"printed.{self._file_numbers.pop()}")
+            remove_file(f"log.{self._file_numbers.pop()}")
             raise
         if len(self._file_numbers) > self._max_files:
-            remove_file(f"printed.{self._file_numbers.pop(self._max_files // 2)}")
+            remove_file(f"log.{self._file_numbers.pop(self._max_files // 2)}")
 
     def _close_file(self) -> None:
         if self._file >= 0:
@@ -221,7 +221,6 @@ class UsageMonitor:
         lines = [
             line.split() for group in self._groups for line in read_bytes(f"{group}/{name}", SMALL_BYTES).split(b"\n")
         ]
-        # a key and a value
         return sum(int(line[1]) for line in lines if len(line) == 2 and line[0] in keys)  # noqa: PLR2004
 
 
@@ -252,31 +251,34 @@ class JobRunner:
         self._parts = {part: spec[name] for part, name in PARTS if name in spec}
         self._argv = spec["argv"]
         self._skip_exit = int(spec["skip_exit"][0]) if "skip_exit" in spec else 0
-        self._after_s = float(spec["after_s"][0]) if "after_s" in spec else None
+        self._after_timeout_s = float(spec["after_timeout_s"][0]) if "after_timeout_s" in spec else None
         self._after_always = "after_always" in spec
         # The checkpoint signal, the time allowed for the final checkpoint, and the optional interval.
-        saves = spec["checkpoint"][0].split() if "checkpoint" in spec else []
-        self._save_signal, self._save_s = (int(saves[0]), float(saves[1])) if saves else (0, 0.0)
-        # the interval is the third field
-        self._save_every_s = float(saves[2]) if len(saves) > 2 else None  # noqa: PLR2004
-        self._save_at: float | None = None
+        checkpoint = spec["checkpoint"][0].split() if "checkpoint" in spec else []
+        self._checkpoint_signal, self._checkpoint_grace_s = (
+            (int(checkpoint[0]), float(checkpoint[1])) if checkpoint else (0, 0.0)
+        )
+        self._checkpoint_interval_s = float(checkpoint[2]) if len(checkpoint) > 2 else None  # noqa: PLR2004
+        self._checkpoint_at: float | None = None
         self._end_at: float | None = None  # When the time allowed for the final checkpoint ends.
         self._part_results: list[str] = []  # The result of each step, as JSON.
         self._directory = spec["cwd"][0]
         self._env = dict(_split_pair(record) for record in spec.get("env", []) + secrets)
-        self._keep_bytes = max(2, int(spec["keep_bytes"][0]))
+        self._max_log_bytes = max(2, int(spec["max_log_bytes"][0]))
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
         self._grace_s = float(spec["grace_s"][0])
-        self._usage = UsageMonitor(spec.get("group", []))
+        self._usage = UsageMonitor(spec.get("cgroup", []))
         # How often to check for a stop request, if the worker cannot send signals.
-        self._stop_poll_interval_s = float(spec["heeds_s"][0]) if "heeds_s" in spec else None
+        self._stop_poll_interval_s = float(spec["stop_poll_interval_s"][0]) if "stop_poll_interval_s" in spec else None
         self._orphan_detector = None
-        if "keeper" in spec:
-            self._orphan_detector = OrphanDetector(os.fsdecode(spec["keeper"][0]), float(spec["orphan_after_s"][0]))
+        if "worker_heartbeat_file" in spec:
+            self._orphan_detector = OrphanDetector(
+                os.fsdecode(spec["worker_heartbeat_file"][0]), float(spec["orphan_after_s"][0])
+            )
         # The file that notifies the worker that the job has finished.
-        self._event_file = spec["news"][0] if "news" in spec else None
+        self._event_file = spec["end_event_file"][0] if "end_event_file" in spec else None
         self._limits = [(kind, int(spec[name][0])) for name, kind in LIMITS.items() if name in spec]
-        self._marker = int(spec["mark"][0])
+        self._marker = int(spec["process_marker"][0])
         self._wakeup = wakeup
         self._poll = select.poll()
         self._poll.register(wakeup, select.POLLIN)
@@ -289,7 +291,7 @@ class JobRunner:
         self._started = self._ended = time.monotonic()
         self._kill_at: float | None = None
         self._lease = read_lease()
-        self._stopped: str | None = None
+        self._stop_reason: str | None = None
         self._error: str | None = None
         self._reserved_fd = reserve_space()
 
@@ -314,8 +316,12 @@ class JobRunner:
         self._check_stop(signalled=False)
         self._check_deadlines(time.monotonic())
         self._end_at = None
-        self._save_at = None if self._save_every_s is None or part != "main" else self._started + self._save_every_s
-        if self._stopped is None:
+        self._checkpoint_at = (
+            None
+            if self._checkpoint_interval_s is None or part != "main"
+            else self._started + self._checkpoint_interval_s
+        )
+        if self._stop_reason is None:
             self._argv = self._parts[part]
             self._start()
             self._supervise()
@@ -324,29 +330,29 @@ class JobRunner:
         return self._get_exit_code()
 
     def _format_error_json(self) -> str:
-        return _quote_json(self._stopped or self._error)
+        return _quote_json(self._stop_reason or self._error)
 
     def _run_after(self, *, ran: bool) -> None:
         """Run the `after` step with its own timeout. The main step's result is reported, unless the job is stopped."""
-        if self._stopped not in (None, "timeout"):
+        if self._stop_reason not in (None, "timeout"):
             return
-        end = self._status, self._started, self._ended, self._stopped, self._error
+        end = self._status, self._started, self._ended, self._stop_reason, self._error
         code = self._get_exit_code()
-        state = (self._stopped or ("failed" if code else "succeeded")) if ran else "skipped"
+        state = (self._stop_reason or ("failed" if code else "succeeded")) if ran else "skipped"
         exit_text = str(128 - code if code < 0 else code) if ran else ""  # Report signals as shells do.
         self._env |= {b"WARRENER_MAIN_STATE": state.encode(), b"WARRENER_MAIN_EXIT": exit_text.encode()}
-        self._stopped = self._error = None
-        self._started, self._timeout_s = time.monotonic(), self._after_s
+        self._stop_reason = self._error = None
+        self._started, self._timeout_s = time.monotonic(), self._after_timeout_s
         self._run_part("after")
-        if self._stopped in (None, "timeout"):
-            self._status, self._started, self._ended, self._stopped, self._error = end
+        if self._stop_reason in (None, "timeout"):
+            self._status, self._started, self._ended, self._stop_reason, self._error = end
 
     def _start(self) -> None:
         error_read_fd, error_write_fd = os.pipe()
         out, out_end = os.pipe()
         err, err_end = os.pipe()
         if self._recorder is None:
-            self._recorder = OutputRecorder(self._keep_bytes)
+            self._recorder = OutputRecorder(self._max_log_bytes)
         self._pipes = [out, err]
         for pipe in self._pipes:
             os.set_blocking(pipe, False)
@@ -377,17 +383,17 @@ class JobRunner:
             set_process_marker(0, self._marker)
             os.dup2(out, 1)
             os.dup2(err, 2)
-            step = b"group"
+            step = b"cgroup"
             self._usage.enter_cgroups()
             for kind, maximum in self._limits:
                 set_rlimit(kind, maximum)
-            step = b"folder"
+            step = b"chdir"
             os.chdir(self._directory)
             step = b"command"
             execute(self._argv, self._env)
         except OSError as error:
-            is_there = step == b"command" and b"/" in self._argv[0] and os.access(self._argv[0], os.F_OK)
-            error_number = NO_INTERPRETER if is_there and isinstance(error, FileNotFoundError) else error.errno or 0
+            exists = step == b"command" and b"/" in self._argv[0] and os.access(self._argv[0], os.F_OK)
+            error_number = NO_INTERPRETER if exists and isinstance(error, FileNotFoundError) else error.errno or 0
             os.write(error_write_fd, b"%s %d" % (step, error_number))
         finally:
             os._exit(127)
@@ -446,11 +452,11 @@ class JobRunner:
         if self._end_at is not None and now >= self._end_at:
             self._end_at = None
             self._terminate("timeout", self._grace_s)
-        if self._stopped is not None:
+        if self._stop_reason is not None:
             return
-        if self._save_at is not None and self._save_every_s is not None and now >= self._save_at:
-            self._save_at = now + self._save_every_s
-            send_signal(self._command, self._save_signal)
+        if self._checkpoint_at is not None and self._checkpoint_interval_s is not None and now >= self._checkpoint_at:
+            self._checkpoint_at = now + self._checkpoint_interval_s
+            send_signal(self._command, self._checkpoint_signal)
         if self._orphan_detector is not None and self._orphan_detector.is_orphaned(now):
             self._terminate("orphaned", self._grace_s)
             return
@@ -462,9 +468,9 @@ class JobRunner:
         if get_boottime_s() >= self._lease:
             self._terminate("lease", min(self._grace_s, LEASE_GRACE_S))
         elif self._timeout_s is not None and now >= self._started + self._timeout_s:
-            if self._save_signal and self._command:
-                self._stopped, self._end_at = "timeout", now + self._save_s
-                send_signal(self._command, self._save_signal)
+            if self._checkpoint_signal and self._command:
+                self._stop_reason, self._end_at = "timeout", now + self._checkpoint_grace_s
+                send_signal(self._command, self._checkpoint_signal)
             else:
                 self._terminate("timeout", self._grace_s)
 
@@ -476,16 +482,16 @@ class JobRunner:
             pause = min(pause, self._kill_at - time.monotonic())
         elif self._end_at is not None:
             pause = min(pause, self._end_at - time.monotonic())
-        elif self._stopped is None:
+        elif self._stop_reason is None:
             pause = min(pause, self._lease - get_boottime_s())
-            if self._save_at is not None:
-                pause = min(pause, self._save_at - time.monotonic())
+            if self._checkpoint_at is not None:
+                pause = min(pause, self._checkpoint_at - time.monotonic())
             if self._timeout_s is not None:
                 pause = min(pause, self._started + self._timeout_s - time.monotonic())
         return max(0, int(pause * 1000) + 1)
 
     def _check_stop(self, *, signalled: bool) -> None:
-        if self._stopped is not None or self._status is not None:
+        if self._stop_reason is not None or self._status is not None:
             return
         reason = read_text("stop")
         if reason:
@@ -495,7 +501,7 @@ class JobRunner:
             self._terminate("", self._grace_s)
 
     def _terminate(self, reason: str, grace_s: float) -> None:
-        self._stopped = reason
+        self._stop_reason = reason
         self._kill_at = time.monotonic() + grace_s
         for pid in list_descendants() if self._command else []:
             send_signal(pid, signal.SIGTERM)
@@ -578,19 +584,19 @@ class JobRunner:
         )
         seconds = max(0.0, self._ended - self._started) if self._status is not None else 0.0
         end = (
-            f'{{"exit_code": {code}, "seconds": {seconds:.3f}, '
-            f'"stopped": {_quote_json(self._stopped)}, "error": {_quote_json(self._error)}{parts}, '
+            f'{{"exit_code": {code}, "duration_s": {seconds:.3f}, '
+            f'"stop_reason": {_quote_json(self._stop_reason)}, "error": {_quote_json(self._error)}{parts}, '
             f"{self._usage.close()}}}\n"
         )
-        if write_reserved(self._reserved_fd, "end.json", end):
+        if write_reserved(self._reserved_fd, "exit.json", end):
             return
         try:
-            write_atomically("end.json", end, sync=True)
+            write_atomically("exit.json", end, sync=True)
         except OSError:
             if self._recorder is None:
                 raise
             self._recorder.free_space()
-            write_atomically("end.json", end, sync=True)
+            write_atomically("exit.json", end, sync=True)
 
     def _write_end_event(self) -> None:
         if self._event_file is not None:
@@ -607,17 +613,17 @@ class JobRunner:
         if not data:
             return None
         step, _, number = data.decode().partition(" ")
-        if step == "group":
+        if step == "cgroup":
             return (
                 f"cannot apply the resource limits to the command: {_describe_errno(int(number))}; "
                 "see `warrener admin doctor`"
             )
         subject = (
             f"the directory {_decode_name(self._directory)}"
-            if step == "folder"
+            if step == "chdir"
             else f"the command {_decode_name(self._argv[0])}"
         )
-        return f"{subject} cannot be {'entered' if step == 'folder' else 'started'}: {_describe_errno(int(number))}"
+        return f"{subject} cannot be {'entered' if step == 'chdir' else 'started'}: {_describe_errno(int(number))}"
 
 
 LIBC = ctypes.CDLL(None)

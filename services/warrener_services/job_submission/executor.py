@@ -114,7 +114,7 @@ class JobExecutor:
             asyncio.Semaphore(_MAX_CONCURRENT_BUILDS),
         )
         self._full_logs = FullLogStore(site.logs_dir, get_log_retention)
-        self._reader_pool = None if remote_site is None else ThreadPoolExecutor(thread_name_prefix="reading")
+        self._reader_pool = None if remote_site is None else ThreadPoolExecutor(thread_name_prefix="output-reader")
         """Remote readers get their own pool, because they may wait for a login that needs a shared thread."""
 
     async def execute(self, assignment: Assignment) -> Json:
@@ -252,8 +252,8 @@ class JobExecutor:
                 _reject_local_environment(spec)
             elif spec.environment is not None and existing is None:
                 await asyncio.to_thread(_require_environment, spec.environment.path)
-            making = self._build_job(dispatch, spec, directory)
-            job = await (making if existing is None else _shield_from_stop(assignment, making))
+            building = self._build_job(dispatch, spec, directory)
+            job = await (building if existing is None else _shield_from_stop(assignment, building))
             return replace(job, directory=self._stager.get_work_dir(dispatch.ref)) if spec.declares_files else job
         except TaskFailedError:
             if existing is not None:

@@ -70,7 +70,7 @@ class JobFileStager:
         self._cross_site = cross_site
         self._remote_store = target if isinstance(target, RemoteFileStore) else None
         self._digests: dict[StatSignature, str] = {}
-        self._removal_pool = ThreadPoolExecutor(1, "removing")
+        self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
         """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
 
     def get_work_dir(self, ref: AttemptRef) -> Path:

@@ -215,7 +215,7 @@ class _SubmissionFaultCampaign(FailoverCampaign):
 
 
 def _list_open_attempts(site_dir: Path, run: str) -> list[Path]:
-    return [one for one in site_dir.glob(f"attempts/{run}-*") if not (one / "end.json").exists()]
+    return [one for one in site_dir.glob(f"attempts/{run}-*") if not (one / "exit.json").exists()]
 
 
 async def _run_failover_faults(directory: Path, history: HistoryLog, rng: Random, cuts: int) -> None:

@@ -128,7 +128,7 @@ class FailoverGroup:
     def read_heartbeat(self, site: int = 0) -> dict[str, Any]:
         """Return the last heartbeat that the site's active worker wrote, or an empty dict if there is none."""
         try:
-            heartbeat: dict[str, Any] = json.loads((self._get_heartbeat_dir(site) / "alive").read_text())
+            heartbeat: dict[str, Any] = json.loads((self._get_heartbeat_dir(site) / "heartbeat").read_text())
         except (OSError, ValueError):
             return {}
         return heartbeat
@@ -136,7 +136,7 @@ class FailoverGroup:
     def is_standby(self, n: int) -> bool:
         """Return whether worker `n` is running and has recently checked the active worker's heartbeat."""
         try:
-            checked_s = (self._get_heartbeat_dir(n) / "by" / f"host-{n}").stat().st_mtime
+            checked_s = (self._get_heartbeat_dir(n) / "standbys" / f"host-{n}").stat().st_mtime
         except OSError:
             return False
         return not self.has_ended(n) and time.time() - checked_s < LEASE_S / 3

@@ -26,7 +26,7 @@ _SCRIPT_PREFIX = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own
 
 def _make_file_replacing_script(put: str) -> str:
     """Return a script that runs the command `put` to replace every file that the job knows about or can find."""
-    files = "* output.json printed.1 stop end.json"
+    files = "* output.json log.1 stop exit.json"
     spoil = f'for file in {files}; do rm -rf "$file"; {put}; done'
     return f'for folder in $own "$(dirname "$WARRENER_OUTPUT")"; do cd -P "$folder" && {spoil}; done; sleep 1'
 

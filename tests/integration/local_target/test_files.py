@@ -29,8 +29,8 @@ async def test_output_flood_neither_hangs_nor_fills_disk(target, job):
     assert stored < 120_000
 
 
-FILES = ("spec", "note", "lease", "stop", "runner", "runner.log", "end.json", "end.json.new", "printed.0",
-         "printed.1", "stdout", "stderr", "stdout.ring")  # fmt: skip
+FILES = ("spec", "note", "lease", "stop", "runner", "runner.log", "exit.json", "exit.json.new", "log.0",
+         "log.1", "stdout", "stderr", "stdout.ring")  # fmt: skip
 
 
 TRAPS = {
@@ -70,7 +70,7 @@ class TestWhatAJobDoesToItsFiles:
     async def test_symlinks_do_not_expose_other_files(self, target, job, tmp_path):
         (tmp_path / "secret").write_text("0 0\no\0\0\0\x06canary")
         directory = tmp_path / "attempts" / REF.file_name
-        script = f"cd {directory}; rm printed.0; ln -s {tmp_path}/secret printed.0; ln -s {tmp_path}/secret stdout"
+        script = f"cd {directory}; rm log.0; ln -s {tmp_path}/secret log.0; ln -s {tmp_path}/secret stdout"
         started = await start_job(target, job(*shell(script)))
         await wait_for_end(target, started)
         assert "canary" not in str(await read_output(target, started))
@@ -105,7 +105,7 @@ class TestDamagedFiles:
             await target.kill(one, "cancelled")
             await wait_for_end(target, one)
 
-    @pytest.mark.parametrize("names", [["runner"], ["runner", "printed.0", "spec", "lease"]])
+    @pytest.mark.parametrize("names", [["runner"], ["runner", "log.0", "spec", "lease"]])
     async def test_missing_files_do_not_restart_attempt(self, target, job, tmp_path, names):
         work = job(*shell("echo ran >> count; exec sleep 60"))
         started = await start_job(target, work)
@@ -114,7 +114,7 @@ class TestDamagedFiles:
             (target.get_attempt_dir(REF) / name).unlink()
         later = LocalTarget(tmp_path / "attempts")
         await start_job(later, work)
-        assert await is_lost(later, started) or (target.get_attempt_dir(REF) / "end.json").exists()
+        assert await is_lost(later, started) or (target.get_attempt_dir(REF) / "exit.json").exists()
         assert find_pids_with_env(str(output_file(target, started))) == []
         assert read_text_or_empty(tmp_path / "count") == "ran\n"
 
@@ -139,9 +139,9 @@ async def test_job_result_is_recorded_on_full_disk(small_disk, tmp_path, job):
 
 
 CORRUPT_CONTENTS = (
-    '{"exit_code": 1e999, "seconds": 1, "stopped": null, "error": null}',
-    '{"exit_code": 0, "seconds": 1e999, "stopped": null, "error": null}',
-    '{"exit_code": 0, "seconds": 1, "stopped": {}, "error": [1]}', "[" * 50_000, "[]", "null",
+    '{"exit_code": 1e999, "duration_s": 1, "stop_reason": null, "error": null}',
+    '{"exit_code": 0, "duration_s": 1e999, "stop_reason": null, "error": null}',
+    '{"exit_code": 0, "duration_s": 1, "stop_reason": {}, "error": [1]}', "[" * 50_000, "[]", "null",
 )  # fmt: skip
 
 
@@ -150,7 +150,7 @@ async def test_corrupt_result_file_marks_job_lost(tmp_path, end):
     target = LocalTarget(tmp_path / "attempts")
     directory = target.get_attempt_dir(REF)
     directory.mkdir(parents=True)
-    (directory / "end.json").write_text(end)
+    (directory / "exit.json").write_text(end)
     (directory / "runner").write_text("99999999999999999999 1 x")
     (directory / "spec").write_text(end)
     [left] = await target.list_jobs()

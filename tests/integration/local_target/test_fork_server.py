@@ -32,14 +32,14 @@ def field(pid: int, number: int) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[number - 3])
 
 
-def starter_of(target, started) -> int:
+def get_fork_server_pid(target, started) -> int:
     return field(get_runner_pid(target, started), 4)
 
 
 class TestStarter:
     async def test_killed_fork_server_is_replaced_and_its_runners_continue(self, target, job, tmp_path):
         first = await start_job(target, job(*shell("while [ ! -e go ]; do sleep 0.02; done; exit 3")))
-        killed = starter_of(target, first)
+        killed = get_fork_server_pid(target, first)
         os.kill(killed, signal.SIGKILL)
         await wait_until(lambda: not is_alive(killed))
         second = await start_job(target, job("true"), ref=NEXT)
@@ -50,7 +50,7 @@ class TestStarter:
 
     async def test_frozen_fork_server_is_replaced(self, target, job, monkeypatch):
         first = await start_job(target, job("sleep", "60"))
-        os.kill(starter_of(target, first), signal.SIGSTOP)
+        os.kill(get_fork_server_pid(target, first), signal.SIGSTOP)
         with monkeypatch.context() as patch:
             patch.setattr(local, "START_TIMEOUT_S", 0.3)
             with pytest.raises(TaskFailedError, match=r"did not start within 0\.3 s"):
@@ -75,7 +75,7 @@ class TestRunner:
     async def test_runner_inherits_nothing_from_fork_server(self, target, job):
         started = await start_job(target, job("sleep", "60"))
         runner, directory = get_runner_pid(target, started), target.get_attempt_dir(started.ref)
-        await wait_until((directory / "printed.0").exists)
+        await wait_until((directory / "log.0").exists)
         process = Path(f"/proc/{runner}")
         # The runner leads its own session.
         assert (field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)

@@ -26,7 +26,7 @@ class TestStops:
     async def test_job_killed_before_start_never_runs(self, target, job, tmp_path):
         started = await start_job(target, job(*shell("echo ran >> count")), lease_s=-1)
         await wait_for_end(target, started)
-        for name in ("runner", "end.json"):
+        for name in ("runner", "exit.json"):
             (target.get_attempt_dir(started.ref) / name).unlink()
         (target.get_attempt_dir(started.ref) / "unstarted").touch()
         target = LocalTarget(tmp_path / "attempts")
@@ -36,7 +36,7 @@ class TestStops:
 
     async def test_lease_expiry_stops_job_without_worker(self, target, job):
         started = await start_job(target, job("sleep", "60"), lease_s=0.3)
-        await wait_until((target.get_attempt_dir(started.ref) / "end.json").exists)
+        await wait_until((target.get_attempt_dir(started.ref) / "exit.json").exists)
         assert (await wait_for_end(target, started)).stop_reason == "lease"
         assert find_pids_with_env(str(output_file(target, started))) == []
 
@@ -134,7 +134,7 @@ class TestNothingIsLeft:
     async def test_rapidly_forking_processes_are_all_killed(self, target, job, tmp_path):
         started = await start_job(target, job(*python(STORM), grace_s=0.1))
         await wait_until(
-            lambda: (tmp_path / "storm").exists() or (target.get_attempt_dir(started.ref) / "end.json").exists()
+            lambda: (tmp_path / "storm").exists() or (target.get_attempt_dir(started.ref) / "exit.json").exists()
         )
         await target.kill(started, "cancelled")
         ended = await wait_for_end(target, started)

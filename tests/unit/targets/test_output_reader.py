@@ -25,8 +25,8 @@ class Counted(list[int]):
 @pytest.fixture
 def crowded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalOutputReader:
     for number in range(100):
-        (tmp_path / f"printed.{number}").write_bytes(b"0 0\n")
-    (tmp_path / "printed.100").write_bytes(b"0 0\no\0\0\0\2hi")
+        (tmp_path / f"log.{number}").write_bytes(b"0 0\n")
+    (tmp_path / "log.100").write_bytes(b"0 0\no\0\0\0\2hi")
     numbers = output_reader._list_file_numbers
     monkeypatch.setattr(output_reader, "_list_file_numbers", lambda directory: Counted(numbers(directory)))
     monkeypatch.setattr(Counted, "passes", 0)
@@ -46,7 +46,7 @@ def test_skip_to_tail_skips_files_while_enough_output_remains(crowded: LocalOutp
 
 
 def test_file_first_seen_while_empty_is_not_skipped(tmp_path: Path) -> None:
-    reader, file = LocalOutputReader(tmp_path), tmp_path / "printed.0"
+    reader, file = LocalOutputReader(tmp_path), tmp_path / "log.0"
     file.touch()
     assert not reader.read(100)
     file.write_bytes(b"0 0\ne\0\0\0\2no")

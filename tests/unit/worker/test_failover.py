@@ -69,7 +69,7 @@ async def test_standby_waits_for_active_worker_and_role_is_free_immediately_afte
     # This is a third of the lease, so the test fails if anything waits for the lease to expire.
     async with asyncio.timeout(10):
         async with first.hold_active_role(), standing_by(FailoverLeaseDirectory(tmp_path / "hpc")) as (_, has_it):
-            await wait_until(lambda: list((tmp_path / "hpc" / "by").glob("two")))
+            await wait_until(lambda: list((tmp_path / "hpc" / "standbys").glob("two")))
             await first._renew()
             assert first.get_standby_hosts() == ["two"]
             assert first.has_valid_lease()
@@ -167,16 +167,16 @@ async def test_files_planted_by_job_do_not_prevent_becoming_active(args: str, tm
     (directory / "٣").mkdir()
     if args:
         (directory / "1").mkdir()
-        (directory / "alive").write_text(args)
+        (directory / "heartbeat").write_text(args)
     else:
-        (directory / "alive").mkdir()
+        (directory / "heartbeat").mkdir()
     one = make_failover(FailoverLeaseDirectory(directory))
     async with asyncio.timeout(20), one.hold_active_role():
         await wait_until(one.has_valid_lease)
 
 
 async def test_standby_host_list_is_bounded_and_skips_invalid_names(tmp_path: Path) -> None:
-    beside = tmp_path / "by"
+    beside = tmp_path / "standbys"
     beside.mkdir()
     for name in (*(f"host-{n}" for n in range(150)), "x" * 250, "no\udcfftext"):
         (beside / name).touch()

@@ -27,8 +27,8 @@ class BatchCommand(Generic[T]):
     stdin: str = ""
     """The text to pass on the command's standard input."""
     timeout_s: float = 60.0
-    rate_class: Literal["", "look", "act"] = ""
-    """The rate limit that applies: `look` for queries to the controller, `act` for updates, or empty for none."""
+    rate_class: Literal["", "query", "update"] = ""
+    """The rate limit that applies: `query` for queries to the controller, `update` for updates, or empty for none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,15 +91,15 @@ class BatchMember(NamedTuple):
 
 
 TerminationCause = Literal["", "time", "memory", "user", "preempted", "node_failure"]
-BatchJobPhase = Literal["waiting", "held", "never", "running", "ended"]
-PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", "never"})
+BatchJobPhase = Literal["waiting", "held", "unschedulable", "running", "ended"]
+PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", "unschedulable"})
 
 
 class BatchJobStatus(NamedTuple):
     """The status of one member, as reported by the batch system.
 
     `native_state` is the batch system's own name for the state. A job in the phase `held` must be released manually,
-    and a job in the phase `never` cannot start unless it is changed.
+    and a job in the phase `unschedulable` cannot start unless it is changed.
     """
 
     member: BatchMember

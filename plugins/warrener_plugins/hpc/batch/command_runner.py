@@ -85,7 +85,7 @@ class RateLimitedRunner:
         updates_per_second: int,
     ) -> None:
         self._runner, self._is_rate_limited = runner, is_rate_limited
-        self._rates = {"look": RateLimiter(queries_per_minute, 60.0), "act": RateLimiter(updates_per_second, 1.0)}
+        self._rates = {"query": RateLimiter(queries_per_minute, 60.0), "update": RateLimiter(updates_per_second, 1.0)}
 
     async def run(self, command: BatchCommand[T]) -> T:
         rate = self._rates.get(command.rate_class)

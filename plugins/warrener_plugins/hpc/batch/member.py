@@ -5,7 +5,7 @@
 A batch may have been submitted twice, or requeued by the batch system. The first job to hard-link its `owner` file into
 the attempt directory claims the attempt, and any other job exits.
 
-Secrets stay in the worker's memory until the member creates the file `asks`. The worker writes them to that file,
+Secrets stay in the worker's memory until the member creates the file `secrets`. The worker writes them to that file,
 possibly more than once. The member removes the file after reading it, so no secret remains on disk.
 """
 
@@ -48,9 +48,9 @@ def wait_for_secrets() -> bytes | None:
     data = b""
     while not data.endswith(SECRETS_TERMINATOR) and time.monotonic() < until and not os.path.exists("stop"):
         time.sleep(POLL_S)
-        with open("asks", "rb") as file:
+        with open("secrets", "rb") as file:
             data = file.read()
-    os.unlink("asks")
+    os.unlink("secrets")
     if data.endswith(SECRETS_TERMINATOR):
         return data[:-1]
     return b"" if os.path.exists("stop") else None
@@ -60,7 +60,7 @@ def write_start_event(batch: str) -> None:
     """Notify the worker that this attempt has started. If that fails, the worker finds out from the batch system."""
     site = os.path.dirname(os.path.dirname(batch))
     try:
-        with open(os.path.join(site, "news", f"{os.path.basename(os.getcwd())}.begun"), "x"):
+        with open(os.path.join(site, "events", f"{os.path.basename(os.getcwd())}.started"), "x"):
             pass
     except OSError:
         pass
@@ -68,7 +68,7 @@ def write_start_event(batch: str) -> None:
 
 def set_stdin(data: bytes) -> None:
     """Replace the standard input with an in-memory file that contains `data`."""
-    file = os.memfd_create("given")
+    file = os.memfd_create("stdin")
     with os.fdopen(os.dup(file), "wb") as writer:
         writer.write(data)
     os.lseek(file, 0, os.SEEK_SET)
@@ -84,7 +84,7 @@ def main(batch: str, index: str, job: str) -> None:
     if not claim_attempt(f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()):
         sys.exit(f"job {job}: {directory} is already claimed by another job")
     if has_secrets:
-        with open("asks", "x"):
+        with open("secrets", "x"):
             pass
     write_start_event(batch)
     records = [

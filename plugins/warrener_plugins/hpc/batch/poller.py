@@ -3,7 +3,7 @@
 With 10,000 attempts, most are unchanged from one poll to the next, so their states are cached. An attempt's files are
 read only if it has a new event, or if its files and the batch system disagree.
 
-Only the runner's exit report (`end.json`) is trusted for the result of a command, because batch systems alter exit
+Only the runner's exit report (`exit.json`) is trusted for the result of a command, because batch systems alter exit
 codes and report jobs as completed that never started. If a member ends without an exit report, its final state is
 inferred from the batch system and saved as the attempt's verdict.
 """
@@ -348,9 +348,9 @@ class BatchJobPoller:
             return _NOT_SUBMITTED
         rows = self._get_job_statuses(status_files, members)
         # A job that has started but is pending again was requeued. An attempt never runs twice, so it is lost.
-        could_begin = [row for row in filter_pending(rows) if not row.termination_cause]
+        startable = [row for row in filter_pending(rows) if not row.termination_cause]
         if active := [row for row in rows if row.phase == "running"] or (
-            could_begin if not status_files.has_started else []
+            startable if not status_files.has_started else []
         ):
             attempt.missing_since_s = None
             # The files are more recent than the batch system's job list.
@@ -362,8 +362,8 @@ class BatchJobPoller:
     async def _evaluate_pending(self, attempt: TrackedAttempt, row: BatchJobStatus) -> JobStatus:
         """Return the status of a pending attempt. If it stays unschedulable for too long, it ends as refused."""
         reason = self._system.describe_pending(row)
-        if row.phase != "never" or self._queue.error:
-            attempt.unschedulable_since_s = None if row.phase != "never" else attempt.unschedulable_since_s
+        if row.phase != "unschedulable" or self._queue.error:
+            attempt.unschedulable_since_s = None if row.phase != "unschedulable" else attempt.unschedulable_since_s
             return JobActive("waiting", self._queue.error or reason)
         attempt.unschedulable_since_s = (
             self._queue.polled_s if attempt.unschedulable_since_s is None else attempt.unschedulable_since_s

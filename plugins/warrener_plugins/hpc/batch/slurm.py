@@ -170,14 +170,14 @@ class SlurmBatchSystem:
             _parse_submit_result,
             stdin=script,
             timeout_s=_SUBMIT_TIMEOUT_S,
-            rate_class="act",
+            rate_class="update",
         )
 
     def build_status_command(self) -> BatchCommand[JobStatusResult]:
         # Another job's name can contain anything, even a newline. It is the only free-text column requested, and it is
         # truncated to one character more than our own names, which is too short to hold a forged line.
         argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%15j")
-        return BatchCommand(argv, _parse_status_result, rate_class="look")
+        return BatchCommand(argv, _parse_status_result, rate_class="query")
 
     def build_history_command(self, batches: Collection[str]) -> BatchCommand[JobStatusResult]:
         argv = ("sacct", "-P", "-X", "-D", "-S", "now-7days", "--name", ",".join(sorted(batches)),
@@ -186,7 +186,7 @@ class SlurmBatchSystem:
 
     def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchCommand[bool]:
         which = batch_id if indexes is None else f"{batch_id}_[{_format_ranges(sorted(indexes))}]"
-        return BatchCommand(("scancel", which), _parse_cancel_result, rate_class="act")
+        return BatchCommand(("scancel", which), _parse_cancel_result, rate_class="update")
 
     def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
         return [f"--exclude={','.join(sorted(nodes))}"] if nodes else []
@@ -199,7 +199,7 @@ class SlurmBatchSystem:
             return (
                 f"job {row.id} is held in Slurm ({row.reason or row.native_state}); release it with `scontrol release`"
             )
-        if row.phase == "never":
+        if row.phase == "unschedulable":
             problem, change = explain_unschedulable(row.reason) or ("", "")
             return f"job {row.id} will never start in Slurm: {problem} ({row.reason}). To fix this, {change}"
         return f"job {row.id} is pending in Slurm ({row.reason or row.native_state})"
@@ -289,7 +289,7 @@ def _get_phase(state: str, reason: str) -> BatchJobPhase:
         return phase
     if HELD_REASON_PATTERN.fullmatch(reason):
         return "held"
-    return "never" if explain_unschedulable(reason) else "waiting"
+    return "unschedulable" if explain_unschedulable(reason) else "waiting"
 
 
 def _summarize_error(text: str) -> str:

@@ -87,7 +87,7 @@ class BatchAttemptStarter:
         self._unconfirmed: dict[str, StoredBatch] = {}
         self._confirming: dict[str, asyncio.Task[StoredBatch | SubmitDeferred | SubmitRejected]] = {}
 
-    async def start(self, ref: AttemptRef, job: Job, note: str) -> JobHandle | JobPostponed:
+    async def start(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
         """Start an attempt as described in `Target.start`.
 
         Raises:
@@ -97,11 +97,11 @@ class BatchAttemptStarter:
         members, directory = self.get_members(ref), self._attempts / ref.file_name
         try:
             if not members:
-                result = self._submitter.get_deferral() or await self._submit(ref, job, note)
+                result = self._submitter.get_deferral() or await self._submit(ref, job, metadata)
             elif unconfirmed := [member.batch for member in members if member.batch in self._unconfirmed]:
                 result = await self._get_confirmation_task(unconfirmed[0])
             else:
-                return JobHandle(ref, note)
+                return JobHandle(ref, metadata)
             if self._lease_dir is not None and not isinstance(result, StoredBatch):
                 await asyncio.to_thread(self._lease_dir.raise_if_fenced)
             has_started = not isinstance(result, StoredBatch) and not await asyncio.to_thread(
@@ -117,16 +117,16 @@ class BatchAttemptStarter:
             self._register_batch(result, [directory.name])
         # A job from an earlier worker process's batch may have claimed the attempt.
         if isinstance(result, StoredBatch) or has_started:
-            return JobHandle(ref, note)
+            return JobHandle(ref, metadata)
         await asyncio.to_thread(disk.remove_attempt_dir, directory)
         if isinstance(result, SubmitRejected):
             raise TaskFailedError(FailureCause.REJECTED, result.reason)
         return JobPostponed(result.reason, self._submitter.get_retry_delay_s())
 
-    async def _submit(self, ref: AttemptRef, job: Job, note: str) -> StoredBatch | SubmitDeferred | SubmitRejected:
+    async def _submit(self, ref: AttemptRef, job: Job, metadata: str) -> StoredBatch | SubmitDeferred | SubmitRejected:
         """Submit an attempt, excluding the nodes that lost earlier attempts of its task unless no other node fits."""
         directory, avoided = self._attempts / ref.file_name, self._excluded_nodes.get_nodes(ref.task)
-        await asyncio.to_thread(self.create_attempt_dir, directory, job, note)
+        await asyncio.to_thread(self.create_attempt_dir, directory, job, metadata)
         resource_options = tuple(self._system.build_resource_options(job))
         result = await self._submitter.submit(
             AttemptSubmission(
@@ -146,14 +146,14 @@ class BatchAttemptStarter:
         """Keep a task's later attempts off a node."""
         self._excluded_nodes.add(task, node)
 
-    def create_attempt_dir(self, directory: Path, job: Job, note: str) -> None:
+    def create_attempt_dir(self, directory: Path, job: Job, metadata: str) -> None:
         """Create the attempt directory, without a lease or resource limits. The batch system enforces the limits."""
         plain = replace(job, lease_until_s=float("inf"), resources=DEFAULT_RESOURCES)
         event_file = prepare_end_event_path(directory)
         disk.create_attempt_dir(
             directory,
             plain,
-            note,
+            metadata,
             stop_poll_interval_s=self._stop_poll_interval_s,
             event_file=event_file,
             lease_dir=self._lease_dir,

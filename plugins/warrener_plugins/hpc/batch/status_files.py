@@ -2,8 +2,8 @@
 
 Nodes also announce events by creating empty files in one shared directory:
 
-    news/<attempt>.begun    a member has claimed the attempt
-    news/<attempt>.ended    the runner has written the exit report
+    events/<attempt>.started  a member has claimed the attempt
+    events/<attempt>.ended    the runner has written the exit report
 
 A poll of 10,000 attempts therefore lists one directory, and reads only the files of the attempts with new events.
 Events can be lost if the disk is full or a job removes them. The next query of the batch system then shows which
@@ -80,7 +80,7 @@ def read_status_files(directory: Path) -> AttemptStatusFiles:
     owner, end = _read_owner(directory), disk.read_exit_status(directory)
     return AttemptStatusFiles(
         end, bool(owner), _parse_owner(owner),
-        os.path.lexists(directory / "asks"), os.path.lexists(directory / "stop"),
+        os.path.lexists(directory / "secrets"), os.path.lexists(directory / "stop"),
         disk.get_heartbeat_mtime(directory), _read_verdict(directory, end),
     )  # fmt: skip
 
@@ -97,7 +97,7 @@ def deliver_secrets(directory: Path, secrets: Mapping[str, str]) -> None:
     """
     records = disk.encode_records([f"{name}={value}" for name, value in secrets.items()])
     with open_directory(directory) as dir_fd:
-        file = os.open("asks", os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd)
+        file = os.open("secrets", os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd)
         with os.fdopen(file, "wb") as writer:
             writer.write(records + b"\0")
 
@@ -176,12 +176,12 @@ def _parse_owner(text: str) -> OwningJob | None:
             return None
 
 
-_EVENTS = ("begun", "ended")
+_EVENTS = ("started", "ended")
 
 
 def prepare_end_event_path(directory: Path) -> Path:
     """Return the path of an attempt's `ended` event file, and create its directory. Raises `OSError` on failure."""
-    events_dir = directory.parent.with_name("news")
+    events_dir = directory.parent.with_name("events")
     events_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     return events_dir / f"{directory.name}.ended"
 
@@ -190,7 +190,7 @@ class NodeEventWatcher:
     """Watches the event files of the attempts in a directory. Every method blocks on disk I/O."""
 
     def __init__(self, attempts: Path) -> None:
-        self._attempts, self._directory = attempts, attempts.with_name("news")
+        self._attempts, self._directory = attempts, attempts.with_name("events")
         self._seen: frozenset[str] = frozenset()
 
     def poll(self) -> Collection[str]:

@@ -81,7 +81,7 @@ class BatchStore:
         description = {
             "runner": str(self._install_script(Path(str(runner.__file__)))),
             "member": str(self._install_script(Path(str(member.__file__)))),
-            "asks": attempts[0].resource_options,
+            "resource_options": attempts[0].resource_options,
             "members": [(str(attempt.directory), attempt.has_secrets) for attempt in attempts],
         }
         new = self._directory / f".new-{name}"
@@ -169,7 +169,7 @@ class BatchStore:
         command = shlex.join([sys.executable, "-I", "-S", description["member"], str(directory)])
         members = [Path(attempt).name for attempt, _ in description["members"]]
         return StoredBatch(
-            JobArray(name, directory, len(members), command, tuple(description["asks"])), members, number
+            JobArray(name, directory, len(members), command, tuple(description["resource_options"])), members, number
         )
 
     def _install_script(self, source: Path) -> Path:

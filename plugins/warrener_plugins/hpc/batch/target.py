@@ -4,7 +4,7 @@ The worker runs on the login node and shares the attempt directories with the co
 files as on the local target, plus `owner`, which names the member that claimed it. The files determine the attempt's
 state:
 
-    end.json                    it has finished
+    exit.json                   it has finished
     verdict                     it has finished, and the result was inferred from the batch system
     owner                       it has started; the batch system shows whether that job still exists
     no owner, in a batch        it is pending; the batch system gives the reason
@@ -99,11 +99,11 @@ class BatchTarget:
             starting.add_done_callback(lambda _: self._starting.pop(ref, None))
         return await asyncio.shield(starting)
 
-    async def _start(self, ref: AttemptRef, job: Job, note: str) -> JobHandle | JobPostponed:
+    async def _start(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
         attempt, result = self._poller.get_or_track(ref), None
         attempt.secrets, attempt.is_starting = job.secrets, True
         try:
-            result = await self._starter.start(ref, job, note)
+            result = await self._starter.start(ref, job, metadata)
         except FencedError as error:
             result = JobPostponed(str(error), FENCED_RETRY_S)
         except TaskFailedError as error:

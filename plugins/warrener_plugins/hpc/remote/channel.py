@@ -109,7 +109,7 @@ class RpcChannel:
         request_id = next(self._request_ids)
         future = self._pending[request_id] = asyncio.get_running_loop().create_future()
         try:
-            self._writer.write(codec.encode_frame({"id": request_id, "do": method, "with": params}))
+            self._writer.write(codec.encode_frame({"id": request_id, "method": method, "params": params}))
             response = await future
         except OSError as error:
             raise ChannelClosedError("the connection to the remote host is closed") from error
@@ -121,16 +121,16 @@ class RpcChannel:
             raise
         finally:
             self._pending.pop(request_id, None)
-        if "failed" in response:
-            cause, message, blames_host = response["failed"]
+        if "task_failed" in response:
+            cause, message, blames_host = response["task_failed"]
             raise TaskFailedError(FailureCause(cause), str(message), blames_host=bool(blames_host))
         if "fenced" in response:
             raise FencedError(str(response["fenced"])[:500])
-        if "no_room" in response:
-            raise DiskFullError(str(response["no_room"])[:500])
-        if "broke" in response:
-            raise (OSError if response.get("os_error") else RuntimeError)(f"on the remote host: {response['broke']}")
-        return response["is"]
+        if "disk_full" in response:
+            raise DiskFullError(str(response["disk_full"])[:500])
+        if "error" in response:
+            raise (OSError if response.get("os_error") else RuntimeError)(f"on the remote host: {response['error']}")
+        return response["result"]
 
     def close(self) -> None:
         """Close the channel. The remote jobs keep running."""

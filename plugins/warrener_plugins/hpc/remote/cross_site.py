@@ -69,7 +69,7 @@ class SshCrossSiteStager(CrossSiteStager):
         self._cache = JobFileCache(site.input_cache_dir, worker, cache_bytes)
         self._sites = {name: RemoteSiteClient(name, url, settings) for name, url in settings.site_urls.items()}
         self._registry = CrossSiteJobRegistry(site.cross_site_dir / worker, self._sites)
-        self._moving: set[AttemptRef] = set()
+        self._committing: set[AttemptRef] = set()
         """The attempts whose outputs may have been committed at the run's site, without a confirmation yet."""
         self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._threads = ThreadPoolExecutor(2 * MAX_CONCURRENT_CHUNKS, "cross-site")
@@ -105,13 +105,13 @@ class SshCrossSiteStager(CrossSiteStager):
         job = await self._register_job(dispatch)
         await self._run_in_pool(_reject_oversized_sparse, directory, names)
         files = await self._run_in_pool(self._cache.cache_outputs, directory, names)
-        move = (names, dispatch.body.get("inputs", ()), dispatch.iteration)
+        commit_args = (names, dispatch.body.get("inputs", ()), dispatch.iteration)
         await self._retry_while_unavailable(
-            dispatch, partial(self._upload_outputs, job, files, directory, report_wait, move), report_wait
+            dispatch, partial(self._upload_outputs, job, files, directory, report_wait, commit_args), report_wait
         )
 
     async def roll_back(self, ref: AttemptRef) -> None:
-        if ref in self._moving:
+        if ref in self._committing:
             await self._release(ref, wait=True)
 
     async def clean_up(self, ref: AttemptRef) -> None:
@@ -126,8 +126,8 @@ class SshCrossSiteStager(CrossSiteStager):
     async def _release(self, ref: AttemptRef, *, wait: bool) -> None:
         # This runs in the background, because it waits for any copy that is in progress.
         self._threads.submit(self._cache.remove, AttemptWorkDirectory(self._work, ref).directory)
-        await self._registry.release(ref, with_outputs=ref in self._moving, wait=wait)
-        self._moving.discard(ref)
+        await self._registry.release(ref, with_outputs=ref in self._committing, wait=wait)
+        self._committing.discard(ref)
 
     async def _register_job(self, dispatch: Dispatch) -> CrossSiteJob:
         assert dispatch.run_site is not None
@@ -162,7 +162,7 @@ class SshCrossSiteStager(CrossSiteStager):
                     timeout_s is not None and time.monotonic() - max(started_s, site.last_response_s) >= timeout_s
                 )
                 # Never give up during a commit, or the next attempt could start with this attempt's outputs.
-                if timed_out and dispatch.ref not in self._moving:
+                if timed_out and dispatch.ref not in self._committing:
                     message = f"site {site.name}, which has the run's files, was unreachable for {timeout_s:g} s"
                     raise TaskFailedError(FailureCause.LOST, f"{message}: {error}") from error
                 report_wait(f"waiting for site {site.name} (see the worker's log): {error}")
@@ -172,7 +172,7 @@ class SshCrossSiteStager(CrossSiteStager):
         self, job: CrossSiteJob, names: Sequence[str], directory: Path, report_wait: WaitReporter, iteration: int
     ) -> None:
         files = await self._run_in_pool(
-            _parse_offered_inputs, await self._sites[job.site].run_step("begin", job, names, iteration), names
+            _parse_offered_inputs, await self._sites[job.site].run_step("prepare", job, names, iteration), names
         )
         by_digest = {file.sha256: file for file in files if file.kind == "file"}
         rounds = 0
@@ -209,17 +209,17 @@ class SshCrossSiteStager(CrossSiteStager):
         files: Sequence[JobFile],
         directory: Path,
         report_wait: WaitReporter,
-        move: Sequence[object],
+        commit_args: Sequence[object],
     ) -> None:
         site, rounds = self._sites[job.site], 0
-        while missing := _parse_missing_outputs(await site.run_step("expect", job, files), files):
+        while missing := _parse_missing_outputs(await site.run_step("list_missing", job, files), files):
             progress = TransferProgress(f"uploading outputs to site {site.name}", missing, report_wait)
             await _transfer_concurrently(
                 missing, partial(self._upload_file, job, directory, progress, missing), rounds := rounds + 1
             )
-        self._moving.add(job.ref)
-        await site.run_step("move", job, *move)
-        self._moving.discard(job.ref)
+        self._committing.add(job.ref)
+        await site.run_step("commit", job, *commit_args)
+        self._committing.discard(job.ref)
 
     async def _upload_file(
         self,

@@ -2,7 +2,7 @@
 
     inputs/<sha256>               the cache; a file is transferred once, regardless of its name and of the run
     inputs/.<name>.part           a file that is being uploaded
-    work/<attempt>/held/<sha256>  a hard link that pins a cached file while the attempt exists
+    work/<attempt>/pins/<sha256>  a hard link that pins a cached file while the attempt exists
     work/<attempt>/lock           held while files are being copied
     work/<attempt>/files/         the job's working directory, with private copies of its inputs
 
@@ -178,11 +178,11 @@ class JobFileCache:
 
     def _pin(self, directory: Path, name: str, sha256: str) -> None:
         """Protect a cached file from eviction while the attempt exists, if the file system supports hard links."""
-        with suppress(OSError), open_parent(directory.parent, f"held/{sha256}", create=True) as held:
+        with suppress(OSError), open_parent(directory.parent, f"pins/{sha256}", create=True) as pins:
             with suppress(FileNotFoundError):
-                if not os.path.samestat(os.lstat(sha256, dir_fd=held), (self._cache / name).lstat()):
-                    os.unlink(sha256, dir_fd=held)  # The pinned file was damaged and has been uploaded again.
-            os.link(self._cache / name, sha256, dst_dir_fd=held, follow_symlinks=False)
+                if not os.path.samestat(os.lstat(sha256, dir_fd=pins), (self._cache / name).lstat()):
+                    os.unlink(sha256, dir_fd=pins)  # The pinned file was damaged and has been uploaded again.
+            os.link(self._cache / name, sha256, dst_dir_fd=pins, follow_symlinks=False)
 
     def _get_partial_name(self, sha256: str) -> str:
         """Return the temporary name of an incoming file. It is unique per worker and stable across restarts."""

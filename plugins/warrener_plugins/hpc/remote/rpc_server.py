@@ -39,8 +39,10 @@ async def _serve(handler: object, response_fd: int) -> None:
         except asyncio.IncompleteReadError:
             break
         request_id = request["id"]
-        if "do" in request:
-            tasks[request_id] = asyncio.create_task(_handle_request(getattr(handler, request["do"]), request, writer))
+        if "method" in request:
+            tasks[request_id] = asyncio.create_task(
+                _handle_request(getattr(handler, request["method"]), request, writer)
+            )
             tasks[request_id].add_done_callback(partial(tasks.pop, request_id))
         elif request_id in tasks:
             tasks[request_id].cancel()
@@ -52,15 +54,15 @@ async def _handle_request(
     method: Callable[..., Awaitable[Any]], request: dict[str, Any], writer: asyncio.StreamWriter
 ) -> None:
     try:
-        response = {"is": await method(**request["with"])}
+        response = {"result": await method(**request["params"])}
     except TaskFailedError as error:
-        response = {"failed": [error.cause, str(error), error.blames_host]}
+        response = {"task_failed": [error.cause, str(error), error.blames_host]}
     except FencedError as error:
         response = {"fenced": str(error)}
     except DiskFullError as error:
-        response = {"no_room": str(error)}
+        response = {"disk_full": str(error)}
     except Exception as error:  # noqa: BLE001 - the error is sent to the client
-        is_plain = isinstance(error, OSError)
-        response = {"broke": str(error) if is_plain else f"{type(error).__name__}: {error}", "os_error": is_plain}
+        is_os_error = isinstance(error, OSError)
+        response = {"error": str(error) if is_os_error else f"{type(error).__name__}: {error}", "os_error": is_os_error}
     writer.write(codec.encode_frame({"id": request["id"], **response}))
     await writer.drain()

@@ -4,7 +4,7 @@ A cross-site job also gets a private directory at the run's site, as if it ran t
 committed by the same steps as those of any other job, and a later attempt fences it in the same way, no matter where
 that attempt runs. Every request is idempotent.
 
-    work/<attempt>/lock          created only by `begin`, so it is missing once a later attempt has started
+    work/<attempt>/lock          created only by `prepare`, so it is missing once a later attempt has started
     work/<attempt>/.<name>.part  an output that is being uploaded
 """
 
@@ -72,11 +72,11 @@ class RunDirectoryHandler:
         """
         return await asyncio.get_running_loop().run_in_executor(self._probe_pool, self._read_site_dir_id)
 
-    async def step(self, name: str, ref: list[Any], project: str, given: list[Any]) -> Any:
+    async def step(self, name: str, ref: list[Any], project: str, args: list[Any]) -> Any:
         """Call the named method of `_AttemptFileOperations` for an attempt."""
         steps = _AttemptFileOperations(self._site, codec.decode_ref(ref), project, self._digests)
         try:
-            return await asyncio.to_thread(getattr(steps, name), *given)
+            return await asyncio.to_thread(getattr(steps, name), *args)
         except OSError as error:
             if is_disk_full(error):
                 raise DiskFullError(f"the disk or the quota of site {self._site.name} is full") from error
@@ -102,7 +102,7 @@ class _AttemptFileOperations:
         self._work_dir, self._run_dir = AttemptWorkDirectory(site.work_dir, ref), site.get_run_dir(ref.run, project)
         self._site, self._digests = site, digests
 
-    def begin(self, names: list[str], iteration: int) -> list[JobFile]:
+    def prepare(self, names: list[str], iteration: int) -> list[JobFile]:
         """Fence the task's earlier attempts, and return this attempt's inputs with their digests."""
         if not os.path.lexists(self._work_dir.directory / "lock"):
             self._work_dir.prepare(self._run_dir, iteration)
@@ -112,7 +112,7 @@ class _AttemptFileOperations:
     def read(self, name: str, at: int, max_bytes: int) -> str:
         return b64encode(read_file_chunk(self._run_dir, name, at, max_bytes)).decode()
 
-    def expect(self, raw_files: list[Any]) -> dict[str, int]:
+    def list_missing(self, raw_files: list[Any]) -> dict[str, int]:
         """Return the outputs that still have to be uploaded, each with the number of bytes received so far."""
         with self._lock_work_dir():
             files = [] if self._work_dir.is_committing else [JobFile(*file) for file in raw_files]
@@ -150,7 +150,7 @@ class _AttemptFileOperations:
                 self._commit_file(part, file)
             self._delete_partial(part)
 
-    def move(self, names: list[str], input_names: list[str], iteration: int) -> None:
+    def commit(self, names: list[str], input_names: list[str], iteration: int) -> None:
         with self._lock_work_dir():
             self._work_dir.commit_outputs(names, self._run_dir, inputs=input_names, iteration=iteration)
 

@@ -107,7 +107,7 @@ class RemoteSiteClient:
 
     async def run_step(self, name: str, job: CrossSiteJob, *args: Any) -> Any:
         """Run one of an attempt's file operations at the remote site."""
-        return await self._call("step", name=name, ref=job.ref, project=job.project, given=args)
+        return await self._call("step", name=name, ref=job.ref, project=job.project, args=args)
 
     async def _call(self, method: str, **params: Any) -> Any:
         """Call a helper method. It may take hours, as long as periodic probes show that the site can read its disk."""

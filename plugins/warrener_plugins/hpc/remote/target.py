@@ -84,8 +84,8 @@ class RemoteTarget:
     async def read_active_record(self, host: str) -> ActiveWorkerRecord:
         response = await self._call_with_retry("read_active_record", host=host)
         with translate_protocol_errors():
-            token, payload, silent_s = response
-            return ActiveWorkerRecord(int(token), str(payload), float(silent_s))
+            token, payload, age_s = response
+            return ActiveWorkerRecord(int(token), str(payload), float(age_s))
 
     async def acquire(self, token: int) -> bool:
         is_taken = bool(await self._call_with_retry("acquire", token=token))
@@ -102,7 +102,7 @@ class RemoteTarget:
             await self._get_channel()
         except UnavailableError as error:
             return TargetUnreachable(str(error), _RETRY_DELAY_S)
-        payload = {"ref": ref, "job": codec.encode_job(job), "note": metadata}
+        payload = {"ref": ref, "job": codec.encode_job(job), "metadata": metadata}
         postponed = await self._call_with_retry("start", **payload)
         if postponed is None and job.secrets:
             self._with_secrets[ref] = payload
@@ -134,8 +134,8 @@ class RemoteTarget:
         size = 0
         while page := await self._call_with_retry("list_jobs", after=found[-1].ref.file_name if found else ""):
             with translate_protocol_errors():
-                found += [JobHandle(codec.decode_ref(ref), str(note)) for ref, note in page]
-                size += sum(_JOB_OVERHEAD_CHARS + len(note) for _, note in page)
+                found += [JobHandle(codec.decode_ref(ref), str(metadata)) for ref, metadata in page]
+                size += sum(_JOB_OVERHEAD_CHARS + len(metadata) for _, metadata in page)
             if size > _MAX_LISTING_CHARS:
                 raise OSError("the remote host listed more jobs than a worker can have")
         return found
@@ -243,14 +243,14 @@ class RemoteOutputReader:
         self._position: list[Any] | None = None
 
     def read(self, max_bytes: int) -> Sequence[OutputChunk]:
-        chunks, self._position = self._call_blocking("read", place=self._position, max_bytes=max_bytes)
+        chunks, self._position = self._call_blocking("read", position=self._position, max_bytes=max_bytes)
         return [
             OutputChunk("stderr" if stream == "stderr" else "stdout", b64decode(data)[:max_bytes], int(missing))
             for stream, data, missing in chunks
         ]
 
     def skip_to_tail(self, tail_bytes: int) -> None:
-        self._position = self._call_blocking("skip_to_tail", place=self._position, tail_bytes=tail_bytes)
+        self._position = self._call_blocking("skip_to_tail", position=self._position, tail_bytes=tail_bytes)
 
     def read_result(self, max_bytes: int) -> bytes | None:
         payload: str | None = self._call_blocking("read_result", max_bytes=max_bytes)

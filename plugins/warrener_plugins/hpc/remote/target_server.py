@@ -71,10 +71,10 @@ class _TargetHandler:
     async def write_active_record(self, payload: str) -> Any:
         return await self._lease_dir.write_active_record(payload)
 
-    async def start(self, ref: list[Any], job: dict[str, Any], note: str) -> Any:
+    async def start(self, ref: list[Any], job: dict[str, Any], metadata: str) -> Any:
         parsed_job = codec.decode_job(job)
         parsed_job = replace(parsed_job, env={**get_base_env(), **parsed_job.env})
-        result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=note)
+        result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)
         return list(result) if isinstance(result, JobPostponed) else None
 
     async def poll(self, jobs: list[Any], timeout_s: float) -> Any:
@@ -106,13 +106,13 @@ class _TargetHandler:
         if not await self._lease_dir.is_fenced_now():
             await asyncio.to_thread(self._files.remove, attempt.parent.with_name("work") / attempt.name)
 
-    async def read(self, ref: list[Any], place: list[Any] | None, max_bytes: int) -> Any:
-        reader = self._create_reader(ref, place)
+    async def read(self, ref: list[Any], position: list[Any] | None, max_bytes: int) -> Any:
+        reader = self._create_reader(ref, position)
         pieces = await asyncio.to_thread(reader.read, max_bytes)
         return codec.encode_chunks(list(pieces)), reader.position
 
-    async def skip_to_tail(self, ref: list[Any], place: list[Any] | None, tail_bytes: int) -> Any:
-        reader = self._create_reader(ref, place)
+    async def skip_to_tail(self, ref: list[Any], position: list[Any] | None, tail_bytes: int) -> Any:
+        reader = self._create_reader(ref, position)
         await asyncio.to_thread(reader.skip_to_tail, tail_bytes)
         return reader.position
 
@@ -146,8 +146,8 @@ class _TargetHandler:
         await asyncio.to_thread(self._lease_dir.raise_if_fenced)
         return await asyncio.to_thread(change, Path(directory), *args)
 
-    def _create_reader(self, ref: list[Any], place: list[Any] | None) -> LocalOutputReader:
+    def _create_reader(self, ref: list[Any], position: list[Any] | None) -> LocalOutputReader:
         reader = LocalOutputReader(self._target.get_attempt_dir(codec.decode_ref(ref)))
-        if place is not None:
-            reader.position = place
+        if position is not None:
+            reader.position = position
         return reader
