@@ -21,7 +21,7 @@ import shutil
 import signal
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 import structlog
@@ -33,7 +33,6 @@ from warrener.fs.removal import empty_trash, move_to_trash
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
     open_directory,
-    open_directory_fd,
     open_for_append,
     open_regular_file,
     read_regular_file,
@@ -53,6 +52,28 @@ from warrener.targets.processes import (
 )
 
 CHECKPOINT_ENV_VAR = "WARRENER_CHECKPOINT"
+_OUTPUT_FILE = "output.json"
+PROGRESS_FILE = "progress"
+_UNSTARTED_FILE = "unstarted"
+_ATTEMPT_DIR_PATTERN = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
+_SMALL_BYTES = 64 * 1024
+_MAX_SPEC_BYTES = 16 * 1024 * 1024
+_MIN_FREE_BYTES = 64 * 1024
+"""With less free space than this, a disk counts as full."""
+_MAX_PID = 2**22
+MAX_EXIT_CODE = 255
+_MAX_DURATION_S = 1e9
+_MAX_USAGE_BYTES = 2**62
+_RUNNER_HEARTBEAT_TIMEOUT_S = 900.0
+"""A runner on another host is considered dead after this long without a heartbeat."""
+_MAX_INDIVIDUAL_SYNCS = 10
+_STALE_TEMP_DIR_AGE_S = 3600.0
+"""A temporary directory older than this was left by a worker that died while creating or removing an attempt."""
+
+log = structlog.get_logger(__name__)
+
+
+# ── Before the job starts ──
 
 
 def prepare_checkpoint(job: Job) -> Job:
@@ -85,9 +106,9 @@ def write_job_files(directory: Path, files: Mapping[str, str]) -> None:
     """
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        with open_directory(directory) as top:
+        with open_directory(directory):  # Reject a symbolic link, even if there are no files.
             for name, text in files.items():
-                _write_nested_file(top, name, text)
+                _write_inline_file(directory, name, text)
     except OSError as error:
         raise TaskFailedError(
             FailureCause.ERROR, f"the run directory {directory} cannot be prepared: {error}"
@@ -117,61 +138,27 @@ def create_directories(directory: Path, names: Iterable[str]) -> None:
                 ) from error
 
 
-def _write_nested_file(top: int, name: str, text: str) -> None:
-    parts = [part for part in name.split("/") if part not in ("", ".")]
-    if name.startswith("/") or ".." in parts or not parts:
-        raise TaskFailedError(FailureCause.REJECTED, f"files: {name[:80]!r} must be a path inside the run directory")
+def _write_inline_file(directory: Path, name: str, text: str) -> None:
     mode = 0o777 if text.startswith("#!") else 0o666  # Make scripts executable, so that they can be run by name.
-    directory = os.dup(top)
     try:
-        for part in parts[:-1]:
-            parent_fd, directory = directory, _open_or_create_dir(directory, part)
-            os.close(parent_fd)
-        write_atomically(directory, parts[-1], text.encode("utf-8", "surrogateescape"), mode=mode)
+        with open_parent(directory, name, create=True) as dir_fd:
+            write_atomically(dir_fd, PurePosixPath(name).name, text.encode("utf-8", "surrogateescape"), mode=mode)
     except OSError as error:
-        raise TaskFailedError(
-            FailureCause.REJECTED, f"files: {name[:80]!r} cannot be written in the run directory: {error.strerror}"
-        ) from error
-    finally:
-        os.close(directory)
-
-
-def _open_or_create_dir(directory: int, part: str) -> int:
-    """Return a descriptor of a subdirectory, creating the subdirectory if necessary."""
-    with contextlib.suppress(FileExistsError):
-        os.mkdir(part, dir_fd=directory)
-    return open_directory_fd(part, parent_fd=directory)
-
-
-_OUTPUT_FILE = "output.json"
-_PROGRESS_FILE = "progress"
-_UNSTARTED_FILE = "unstarted"
-_PROGRESS_BYTES = 4096
-_ATTEMPT_DIR_PATTERN = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
-_SMALL_BYTES = 64 * 1024
-_MAX_SPEC_BYTES = 16 * 1024 * 1024
-_MIN_FREE_BYTES = 64 * 1024
-"""With less free space than this, a disk counts as full."""
-_MAX_PID = 2**22
-MAX_EXIT_CODE = 255
-_MAX_DURATION_S = 1e9
-_MAX_USAGE_BYTES = 2**62
-_RUNNER_HEARTBEAT_TIMEOUT_S = 900.0
-"""A runner on another host is considered dead after this long without a heartbeat."""
-_MAX_INDIVIDUAL_SYNCS = 10
-_STALE_TEMP_DIR_AGE_S = 3600.0
-"""A temporary directory older than this was left by a worker that died while creating or removing an attempt."""
-
-log = structlog.get_logger(__name__)
-
-
-# ── Before the job starts ──
+        message = f"files: {name[:80]!r} cannot be written in the run directory: {error.strerror or error}"
+        raise TaskFailedError(FailureCause.REJECTED, message) from error
 
 
 def create_attempt_dir(
-    directory: Path, job: Job, metadata: str, groups: Sequence[Path] = (), *, stop_poll_interval_s: float | None = None,
-    event_file: Path | None = None, lease_dir: FailoverLeaseDirectory | None = None, sync: bool = True,
-) -> bool:  # fmt: skip
+    directory: Path,
+    job: Job,
+    metadata: str,
+    groups: Sequence[Path] = (),
+    *,
+    stop_poll_interval_s: float | None = None,
+    event_file: Path | None = None,
+    lease_dir: FailoverLeaseDirectory | None = None,
+    sync: bool = True,
+) -> bool:
     """Write the job's inline files, then create the attempt directory atomically and durably.
 
     If the directory already exists and no runner has claimed it, only its spec is rewritten.
@@ -275,7 +262,7 @@ def get_output_path(directory: Path) -> Path:
 
 
 def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
-    env = {**job.env, "WARRENER_OUTPUT": str(output), "WARRENER_PROGRESS": str(output.with_name(_PROGRESS_FILE))}
+    env = {**job.env, "WARRENER_OUTPUT": str(output), "WARRENER_PROGRESS": str(output.with_name(PROGRESS_FILE))}
     records = [
         *(f"argv={argument}" for argument in job.argv),
         *(f"env={name}={value}" for name, value in env.items()),
@@ -344,20 +331,18 @@ def iter_attempts(attempts: Path) -> Iterator[JobHandle]:
         if match is None:
             _remove_unfinished(directory)
         elif directory.is_dir():  # Otherwise the attempt has just been cleaned up.
-            yield _load_attempt(AttemptRef(RunId(match[1]), int(match[2]), int(match[3])), directory)
+            ref = AttemptRef(RunId(match[1]), int(match[2]), int(match[3]))
+            yield JobHandle(ref, _read_metadata(directory), _read_lease(directory))
 
 
-def _load_attempt(ref: AttemptRef, directory: Path) -> JobHandle:
-    """Load an attempt from its directory. Damaged metadata is returned as is, and a damaged lease counts as expired."""
-    return JobHandle(ref, _read_metadata(directory).decode(errors="replace"), _read_lease(directory))
-
-
-def _read_metadata(directory: Path) -> bytes:
-    """Return the job's metadata, which is the last record of the spec."""
-    return (_read_file(directory, "spec", _MAX_SPEC_BYTES) or b"").rpartition(b"\0metadata=")[2].rstrip(b"\0")
+def _read_metadata(directory: Path) -> str:
+    """Return the job's metadata, which is the last record of the spec. Damaged metadata is returned as it is."""
+    spec = _read_file(directory, "spec", _MAX_SPEC_BYTES) or b""
+    return spec.rpartition(b"\0metadata=")[2].rstrip(b"\0").decode(errors="replace")
 
 
 def _read_lease(directory: Path) -> float:
+    """Return when the lease expires. A damaged lease counts as expired."""
     try:
         until_s, boot_id = (_read_file(directory, "lease") or b"").decode().split()
         return float(until_s) if boot_id == get_boot_id() else 0.0  # A reboot resets the boot-time clock.
@@ -446,10 +431,10 @@ def read_exit_status(directory: Path) -> JobFinished | None:
     numbers_valid = type(code) is int and abs(code) <= MAX_EXIT_CODE and type(seconds) in (int, float)
     if not texts_valid or not numbers_valid or not 0 <= seconds < _MAX_DURATION_S:
         return None
+    out_of_memory = end.get("out_of_memory") is True
     return JobFinished(
-        code, float(seconds), stopped, error, _parse_parts(end.get("parts")),
-        end.get("out_of_memory") is True, _parse_usage(end),
-    )  # fmt: skip
+        code, float(seconds), stopped, error, _parse_parts(end.get("parts")), out_of_memory, _parse_usage(end)
+    )
 
 
 def _parse_parts(parts: object) -> tuple[JobStepResult, ...]:
@@ -488,35 +473,6 @@ def resolve_final_state(directory: Path, process: ProcessIdentity) -> JobFinishe
     reason = f"the disk of {directory} is full" if _is_disk_full(directory) else "killed, or the host restarted"
     message = f"the runner died before the command ended ({reason}); the command is no longer running"
     return JobLost(f"{message}: {log_tail}" if log_tail else message)
-
-
-def read_output(directory: Path, max_bytes: int) -> bytes | None:
-    """Return up to `max_bytes` of the job's result file, or `None` if it does not exist.
-
-    Raises:
-        OSError: If the file cannot be read.
-    """
-    output = get_output_path(directory)
-    try:
-        with open_directory(output.parent) as dir_fd, open_regular_file(output.name, dir_fd=dir_fd) as file:
-            return file.read(max_bytes)
-    except FileNotFoundError:
-        return None
-
-
-def read_progress(directory: Path) -> str:
-    """Return the last complete line of the job's progress file, or an empty string if it is missing or too long."""
-    try:
-        with (
-            open_directory(get_output_path(directory).parent) as dir_fd,
-            open_regular_file(_PROGRESS_FILE, dir_fd=dir_fd) as file,
-        ):
-            start = file.seek(max(0, file.seek(0, os.SEEK_END) - _PROGRESS_BYTES))
-            # Drop the partial lines at both ends.
-            lines = file.read(_PROGRESS_BYTES).split(b"\n")[1 if start else 0 : -1]
-    except OSError:
-        return ""
-    return lines[-1].decode(errors="replace") if lines else ""
 
 
 def get_heartbeat_mtime(directory: Path) -> int:

@@ -75,18 +75,10 @@ def find_cgroups(name: str) -> CgroupManager | None:
             return None
         _enable_controllers([*parent.parents, parent] if name else [parent], unified_mount)
         enabled = (parent / "cgroup.subtree_control").read_text().split()
-        groups = CgroupManager(
-            {controller_name: parent for controller_name in _CONTROLLERS if controller_name in enabled}, 2
-        )
+        groups = CgroupManager({controller: parent for controller in _CONTROLLERS if controller in enabled}, 2)
     elif name:
-        groups = CgroupManager(
-            {
-                controller_name: _ensure_cgroup(mounts[controller_name], name)
-                for controller_name in _CONTROLLERS
-                if controller_name in mounts
-            },
-            1,
-        )
+        mounted = [controller for controller in _CONTROLLERS if controller in mounts]
+        groups = CgroupManager({controller: _ensure_cgroup(mounts[controller], name) for controller in mounted}, 1)
     else:
         return None
     if "memory" not in groups.directories:
@@ -104,9 +96,7 @@ def _read_cgroup_mounts() -> dict[str, Path]:
         if kind in ("cgroup", "cgroup2"):
             mount_point = Path(_OCTAL.sub(lambda code: chr(int(code[1], 8)), before.split()[4]))
             names = options.split(",") if kind == "cgroup" else [""]
-            found |= {
-                controller_name: mount_point for controller_name in names if controller_name in ("", *_CONTROLLERS)
-            }
+            found |= {controller: mount_point for controller in names if controller in ("", *_CONTROLLERS)}
     return found
 
 

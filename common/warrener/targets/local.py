@@ -201,13 +201,8 @@ class LocalTarget:
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
         exit_tasks = {job.ref: await self._get_exit_task(job.ref) for job in jobs}
         if not timeout_s:
-            return dict(
-                zip(
-                    exit_tasks,
-                    await asyncio.gather(*itertools.starmap(self._get_current_state, exit_tasks.items())),
-                    strict=True,
-                )
-            )
+            states = await asyncio.gather(*itertools.starmap(self._get_current_state, exit_tasks.items()))
+            return dict(zip(exit_tasks, states, strict=True))
         if waiting := {exit_task for exit_task in exit_tasks.values() if exit_task is not None}:
             await asyncio.wait(waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         else:
@@ -234,7 +229,7 @@ class LocalTarget:
         await asyncio.to_thread(disk.request_stop, self.get_attempt_dir(job.ref), reason, self._runners.get(job.ref))
 
     async def list_jobs(self) -> Sequence[JobHandle]:
-        return await asyncio.to_thread(self._list_attempts)
+        return await asyncio.to_thread(lambda: list(disk.iter_attempts(self._attempts)))
 
     async def clean_up(self, job: JobHandle) -> None:
         if await self._is_fenced():
@@ -256,9 +251,6 @@ class LocalTarget:
         disk.remove_attempt_dir(directory)
         if self._cgroups is not None:
             self._cgroups.remove(directory.name)
-
-    def _list_attempts(self) -> list[JobHandle]:
-        return list(disk.iter_attempts(self._attempts))
 
     async def _get_exit_task(self, ref: AttemptRef) -> _ExitTask | None:
         """Return the asyncio task that waits for a job to finish, or `None` if the job was never started."""
@@ -292,12 +284,11 @@ class LocalTarget:
     ) -> JobFinished | JobLost | JobStatusUnknown:
         try:
             await wait_for_exit(runner)
-            ended = await asyncio.to_thread(disk.resolve_final_state, self.get_attempt_dir(ref), runner)
+            return await asyncio.to_thread(disk.resolve_final_state, self.get_attempt_dir(ref), runner)
         except OSError as error:
             unknown = await _report_unknown_after_delay(error)
             self._exit_tasks.pop(ref, None)
             return unknown
-        return ended
 
     def _kill(self, ref: AttemptRef) -> None:
         runner = self._runners.get(ref)

@@ -15,13 +15,14 @@ from pathlib import Path
 from typing import Final, Literal
 
 from warrener.fs.safe_io import open_directory, open_regular_file
-from warrener.targets.attempt_dir import read_output, read_progress
+from warrener.targets.attempt_dir import PROGRESS_FILE, get_output_path
 from warrener.targets.base import OutputChunk
 
 _STREAMS: Final[tuple[Literal["stdout", "stderr"], ...]] = ("stdout", "stderr")
 _FILE = re.compile(r"log\.(\d{1,9})")
 _FIRST_LINE = re.compile(rb"(\d{1,18}) (\d{1,18})\n")
 _HEAD_BYTES = 5
+_PROGRESS_BYTES = 4096
 _MAX_READ_BYTES = 256 * 1024
 
 
@@ -75,10 +76,23 @@ class LocalOutputReader:
                 left -= size
 
     def read_result(self, max_bytes: int) -> bytes | None:
-        return read_output(self._directory, max_bytes)
+        path = get_output_path(self._directory)
+        try:
+            with open_directory(path.parent) as dir_fd, open_regular_file(path.name, dir_fd=dir_fd) as file:
+                return file.read(max_bytes)
+        except FileNotFoundError:
+            return None
 
     def read_progress(self) -> str:
-        return read_progress(self._directory)
+        directory = get_output_path(self._directory).parent
+        try:
+            with open_directory(directory) as dir_fd, open_regular_file(PROGRESS_FILE, dir_fd=dir_fd) as file:
+                start = file.seek(max(0, file.seek(0, os.SEEK_END) - _PROGRESS_BYTES))
+                # Drop the partial lines at both ends.
+                lines = file.read(_PROGRESS_BYTES).split(b"\n")[1 if start else 0 : -1]
+        except OSError:
+            return ""
+        return lines[-1].decode(errors="replace") if lines else ""
 
     def _list_later_files(self, directory: int) -> list[int]:
         """Return the numbers of the files that follow the current one."""

@@ -21,7 +21,6 @@ from warrener.fs.job_files import (
     JobFile,
     StatSignature,
     collect_inputs,
-    copy_files,
     expand_glob,
     hash_file,
     open_parent,
@@ -31,6 +30,7 @@ from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
+from warrener_services.job_submission.file_stager import copy_in_thread
 
 
 class CacheAttemptRunner:
@@ -92,9 +92,7 @@ class CacheAttemptRunner:
             read_regular_file, _get_digest_path(source_dir, request["n"], request["attempt"]), 100
         )
         await run_in_thread(work_dir.prepare, self._get_run_dir(dispatch), dispatch.iteration)
-        copy_steps = copy_files(source_dir, await run_in_thread(collect_inputs, source_dir, names), work_dir.files_dir)
-        while not await run_in_thread(lambda: next(copy_steps, True)):
-            pass
+        await copy_in_thread(source_dir, await run_in_thread(collect_inputs, source_dir, names), work_dir.files_dir)
         if (await run_in_thread(self._compute_digest, work_dir.files_dir, names)).encode() != expected:
             raise OSError("its digest differs")
         run = self._get_run_dir(dispatch)

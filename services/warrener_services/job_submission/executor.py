@@ -109,10 +109,8 @@ class JobExecutor:
         self._base_env = get_base_env() if remote_site is None else {}
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
-        self._start_semaphore, self._build_semaphore = (
-            asyncio.Semaphore(MAX_CONCURRENT_STARTS),
-            asyncio.Semaphore(_MAX_CONCURRENT_BUILDS),
-        )
+        self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
+        self._build_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_BUILDS)
         self._full_logs = FullLogStore(site.logs_dir, get_log_retention)
         self._reader_pool = None if remote_site is None else ThreadPoolExecutor(thread_name_prefix="output-reader")
         """Remote readers get their own pool, because they may wait for a login that needs a shared thread."""
@@ -269,7 +267,13 @@ class JobExecutor:
         try:
             if assignment.ref in self._handles:
                 _raise_if_stopped(assignment)
-            while isinstance(result := await self._try_start_throttled(assignment, job), JobPostponed):
+            # A recovered job skips the limit on concurrent starts, because it may be running.
+            limit = contextlib.nullcontext() if assignment.ref in self._handles else self._start_semaphore
+            while True:
+                async with limit:
+                    result = await self._try_start(assignment, job)
+                if not isinstance(result, JobPostponed):
+                    break
                 log.info("job is waiting for its target", attempt=str(assignment.ref), reason=result.reason)
                 report_wait(assignment, result.reason, down=isinstance(result, TargetUnreachable))
                 await asyncio.sleep(result.retry_after_s)
@@ -280,11 +284,6 @@ class JobExecutor:
                 raise
         # Also return a job that should stop, because it may be running or may already have finished.
         return self._handles[assignment.ref]
-
-    async def _try_start_throttled(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
-        """Start a job, limiting concurrent starts. Recovered jobs skip the limit, because they may be running."""
-        async with contextlib.nullcontext() if assignment.ref in self._handles else self._start_semaphore:
-            return await self._try_start(assignment, job)
 
     async def _try_start(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
         """Submit the job to the target. A cancellation is delayed until the outcome is known."""

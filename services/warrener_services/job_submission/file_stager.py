@@ -109,7 +109,7 @@ class JobFileStager:
         Raises:
             TaskFailedError: If an input is missing or cannot be copied.
         """
-        work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
+        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
         with _translate_os_errors("cannot stage the job's inputs"):
             await run_in_thread(work_dir.prepare, run, dispatch.iteration)
             destination = work_dir.files_dir if dispatch.run_site is not None and self._remote_store is None else run
@@ -131,13 +131,11 @@ class JobFileStager:
                 files = [await run_in_thread(hash_file, run, file, self._digests) for file in files]
                 await self._upload_when_space(self._remote_store, dispatch, files, report_wait)
                 return
-            copy_steps = copy_files(run, files, work_dir.files_dir)
-            while not await run_in_thread(_advance_copy, copy_steps):
-                pass
+            await copy_in_thread(run, files, work_dir.files_dir)
 
     async def download_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
         """Download a remote job's outputs into the attempt's private directory at this site."""
-        work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
+        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
         if self._remote_store is None or await run_in_thread(lambda: work_dir.is_committing):
             return
         directory = self.get_work_dir(dispatch.ref)
@@ -161,12 +159,16 @@ class JobFileStager:
 
     async def commit_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
         """Move a job's outputs into the run directory. Raises `TaskFailedError` if one is missing."""
-        work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
+        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
         with _translate_os_errors("cannot move the job's outputs into the run directory"):
             await asyncio.to_thread(
-                work_dir.commit_outputs, names, run, lambda: crash_point("worker.moved-output"),
-                inputs=dispatch.body.get("inputs", ()), iteration=dispatch.iteration,
-            )  # fmt: skip
+                work_dir.commit_outputs,
+                names,
+                run,
+                lambda: crash_point("worker.moved-output"),
+                inputs=dispatch.body.get("inputs", ()),
+                iteration=dispatch.iteration,
+            )
 
     async def deliver_cross_site_outputs(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter
@@ -174,14 +176,14 @@ class JobFileStager:
         """Commit a cross-site job's outputs at the run's site. This may take a long time, and can be cancelled."""
         with _translate_os_errors("cannot transfer the job's outputs to the run's site"):
             await self._get_cross_site_stager(dispatch).deliver_outputs(
-                dispatch, names, AttemptWorkDirectory(self._site.work_dir, dispatch.ref).files_dir, report_wait
+                dispatch, names, self._get_local_work_dir(dispatch.ref).files_dir, report_wait
             )
 
     async def roll_back(self, dispatch: Dispatch) -> None:
         """Undo a partial commit of an attempt's outputs, such as one that an earlier worker process left behind."""
         if dispatch.run_site is None:
             await asyncio.to_thread(
-                AttemptWorkDirectory(self._site.work_dir, dispatch.ref).roll_back_outputs, self._get_run_dir(dispatch)
+                self._get_local_work_dir(dispatch.ref).roll_back_outputs, self._get_run_dir(dispatch)
             )
         elif self._cross_site is not None:
             await self._cross_site.roll_back(dispatch.ref)
@@ -189,9 +191,7 @@ class JobFileStager:
     async def clean_up(self, ref: AttemptRef) -> None:
         """Remove the attempt's private directory at this site. A remote target removes its own copy."""
         with suppress(OSError):  # The periodic site cleanup removes anything that is left.
-            await asyncio.get_running_loop().run_in_executor(
-                self._removal_pool, AttemptWorkDirectory(self._site.work_dir, ref).remove
-            )
+            await asyncio.get_running_loop().run_in_executor(self._removal_pool, self._get_local_work_dir(ref).remove)
         if self._cross_site is not None:
             await self._cross_site.clean_up(ref)
 
@@ -230,39 +230,37 @@ class JobFileStager:
         # Each round requests all files, because the remote directory may have been removed unnoticed during a
         # disconnect.
         for _ in range(_MAX_UPLOAD_ROUNDS):
-            if not (
-                missing := _filter_by_digest(
-                    await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), files), files
-                )
-            ):
+            digests = await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), files)
+            missing = {file.sha256: file for file in files if file.kind == "file" and file.sha256 in digests}
+            if not missing:
                 return
-            await self._upload_files(remote_store, dispatch, missing, report_wait)
+            await self._upload_files(remote_store, dispatch, missing.values(), report_wait)
         raise OSError("the uploaded files keep being modified on the remote host")
 
     async def _upload_files(
-        self, remote_store: RemoteFileStore, dispatch: Dispatch, missing: Sequence[JobFile], report_wait: WaitReporter
+        self, remote_store: RemoteFileStore, dispatch: Dispatch, files: Collection[JobFile], report_wait: WaitReporter
     ) -> None:
         run, directory = self._get_run_dir(dispatch), self.get_work_dir(dispatch.ref)
         root = self._site.runs_dir if dispatch.run_site is None else self._site.work_dir
-        distinct = {file.sha256: file for file in missing}.values()
-        progress = TransferProgress("uploading inputs", distinct, report_wait)
-        for file in distinct:
+        progress = TransferProgress("uploading inputs", files, report_wait)
+        for file in files:
             async with acquire_in_thread(
                 partial(open_source, confine_to_run_dir(root, run / file.name)), os.close
             ) as opened:
                 await remote_store.upload(directory, file, opened, partial(progress.update, file))
 
+    def _get_local_work_dir(self, ref: AttemptRef) -> AttemptWorkDirectory:
+        return AttemptWorkDirectory(self._site.work_dir, ref)
+
     def _get_run_dir(self, dispatch: Dispatch) -> Path:
         """Return the run directory, or a local substitute for it if the job is a cross-site job."""
         if dispatch.run_site is None:
             return self._site.get_run_dir(dispatch.run, dispatch.project)
-        return AttemptWorkDirectory(self._site.work_dir, dispatch.ref).directory / "run"
+        return self._get_local_work_dir(dispatch.ref).directory / "run"
 
 
-def _download_chunks(
-    remote_store: RemoteFileStore, directory: Path, file: JobFile, _start: int
-) -> AsyncIterator[bytes]:
-    return remote_store.download(directory, file)
+def _download_chunks(store: RemoteFileStore, directory: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:
+    return store.download(directory, file)
 
 
 @contextmanager
@@ -273,12 +271,11 @@ def _translate_os_errors(operation: str) -> Iterator[None]:
         raise TaskFailedError(FailureCause.ERROR, f"{operation}: {error}") from error
 
 
-def _advance_copy(copy_steps: Iterator[None]) -> bool:
-    return next(copy_steps, copy_steps) is copy_steps
-
-
-def _filter_by_digest(digests: Collection[str], files: Sequence[JobFile]) -> Sequence[JobFile]:
-    return [file for file in files if file.kind == "file" and file.sha256 in digests]
+async def copy_in_thread(source: Path, files: Sequence[JobFile], destination: Path) -> None:
+    """Copy files one chunk at a time, so that a cancellation does not have to wait for the whole copy."""
+    steps = copy_files(source, files, destination)
+    while not await run_in_thread(lambda: next(steps, True)):
+        pass
 
 
 def _reuse_local_copy(run: Path, directory: Path, file: JobFile) -> bool:

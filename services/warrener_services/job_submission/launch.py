@@ -20,6 +20,8 @@ from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import AfterCommand, BeforeCommand, CheckpointConfig, Job, JobFinished
 from warrener.workflow.spec.kinds import JobSpec, SetupSpec
 
+CHECKPOINTS_DIR = ".checkpoints"
+"""The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
 _SETUP_FAILED_EXIT_CODE = 126
 _SETUP_ERROR_PREFIX = "warrener: "
 
@@ -54,10 +56,6 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
     if ended.exit_code != _SETUP_FAILED_EXIT_CODE or not last.startswith(_SETUP_ERROR_PREFIX):
         return ended, stderr_tail
     return replace(ended, error=last.removeprefix(_SETUP_ERROR_PREFIX)), others
-
-
-CHECKPOINTS_DIR = ".checkpoints"
-"""The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
 
 
 def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:

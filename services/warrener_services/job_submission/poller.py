@@ -62,14 +62,12 @@ class JobStatusPoller:
             await asyncio.sleep(COALESCE_WINDOW_S)
             self._is_polling = True
             states = await self._poll_all()
-            before, self._waiting = (
-                self._waiting,
-                {
-                    ref: state.reason
-                    for ref, state in states.items()
-                    if isinstance(state, JobActive) and state.phase == "waiting"
-                },
-            )
+            before = self._waiting
+            self._waiting = {
+                ref: state.reason
+                for ref, state in states.items()
+                if isinstance(state, JobActive) and state.phase == "waiting"
+            }
             for ref in [ref for ref in self._changes if before.get(ref) != self._waiting.get(ref)]:
                 self._notify_change(ref)
             for ref, state in states.items():
