@@ -63,5 +63,5 @@ def _time_dispatch_us(fields: Callable[[int], dict[str, Any]], tx: Transaction) 
         started_s = time.thread_time()
         dispatcher.dispatch_ready_tasks(Tick(state, config, tx, now))
         seconds = time.thread_time() - started_s
-    assert not state.ready
-    return seconds / _TASKS * 1e6 if state.in_flight else 0.0
+    assert not state.ready_queues.rows
+    return seconds / _TASKS * 1e6 if state.attempts.in_flight else 0.0

@@ -121,7 +121,7 @@ class Execution:
 
     def step(self) -> None:
         """Finish one running call, or advance the clock if there is none."""
-        rows = self.cluster.engine.state.in_flight.values()
+        rows = self.cluster.engine.state.attempts.in_flight.values()
         live = {row.attempt_ref for row in rows if row.state is not TaskState.CANCELLING}
         dispatches = [
             *{dispatch.ref: dispatch for dispatch in self.cluster.dispatches if dispatch.ref in live}.values()

@@ -147,7 +147,7 @@ class Scenario:
         """Resume the paused runs, and finish attempts until every run has ended."""
         idle_s = 0
         for _ in range(_MAX_STEPS):
-            for run in [one for one in self.runs.values() if one.id in self.cluster.engine.state.paused]:
+            for run in [one for one in self.runs.values() if one.id in self.cluster.engine.state.runs.paused]:
                 await self._resume(run)
             unfinished = [run.name for run in self.runs.values() if run.state not in FINAL]
             if self.attempts:
@@ -479,7 +479,7 @@ class Scenario:
                     self._check(monitor.handle_dispatch, path, claimed)
         if dispatches:
             # The scheduler may have abandoned an attempt that was never claimed. Its claim will be refused.
-            live = {row.attempt_ref for row in cluster.engine.state.in_flight.values()}
+            live = {row.attempt_ref for row in cluster.engine.state.attempts.in_flight.values()}
             running = [(one.run, one.path) for ref, one in self.attempts.items() if one.grant or ref in live]
             self._check(properties.check_parallelism, running)
         if events:

@@ -24,7 +24,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import SubmissionPlanner, build_run_row
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.handlers import polling
-from warrener_services.scheduler.state.scheduler_state import MAX_STALE_REPORTS
+from warrener_services.scheduler.state.attempts import MAX_STALE_REPORTS
 from warrener_services.scheduler.tick import tick
 
 WORKFLOW = {"workflow": "w", "tasks": {"a": {"call": {"function": "demo.f"}}}}

@@ -148,7 +148,7 @@ def test_cancelling_run_with_corrupt_task_keeps_slot_count_correct(damage: str) 
     harness.grant(worker, harness.last_dispatch("a"))
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {damage} WHERE n = 0"))
     harness.crash()
-    task_queue = harness.engine.state.queue_loads["job"]
+    task_queue = harness.engine.state.attempts.queue_loads["job"]
     before = task_queue.in_flight
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     assert (harness.get_states(run), task_queue.in_flight) == ({"a": "cancelling", "b": "cancelled"}, before)

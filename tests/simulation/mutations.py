@@ -20,8 +20,8 @@ from warrener.scheduling.run_throttle import RunThrottle
 from warrener.worker import results
 from warrener.worker.protocol.leases import LeaseTracker
 from warrener_services.gateway.events import callbacks
-from warrener_services.scheduler import engine
-from warrener_services.scheduler.handlers import claims, commands, heartbeats, reports
+from warrener_services.scheduler import config, engine
+from warrener_services.scheduler.handlers import claims, commands, reports
 from warrener_services.scheduler.lifecycle import attempt_specs, successors, waits
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 
@@ -77,7 +77,7 @@ def _skip_the_workers_fence() -> Sequence[Patch]:
 def _requeue_before_lease_ends() -> Sequence[Patch]:
     """Make a lease expire on the scheduler before it expires on the worker."""
     margin = -timedelta(seconds=7)
-    return [(module, "LEASE_MARGIN", margin) for module in (claims, heartbeats, engine)]
+    return [(config, "LEASE_MARGIN", margin)]
 
 
 def _settle_before_the_commit() -> Sequence[Patch]:
@@ -132,9 +132,9 @@ def _accept_forged_reports() -> Sequence[Patch]:
 
 def _trust_every_row() -> Sequence[Patch]:
     """Use the rows in the store without validating them."""
-    from warrener_services.scheduler.state import validation as soundness
+    from warrener_services.scheduler.state import scheduler_state
 
-    return [(soundness, "find_row_fault", lambda row: None)]
+    return [(scheduler_state, "find_row_fault", lambda row: None)]
 
 
 def _catch_exceptions_only() -> Sequence[Patch]:

@@ -27,7 +27,7 @@ from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitMessage
 from warrener.scheduling.limits import StartRate
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
-from warrener_services.scheduler.dispatch.limits import inherit_allocations
+from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
 
 
 def sleep_job(

@@ -133,7 +133,7 @@ class EventsHarness(SchedulesHarness):
         self.settle()
 
     def list_in_flight(self, run: str | None = None) -> list[Dispatch]:
-        held = {row.attempt_ref for row in self.engine.state.in_flight.values()}
+        held = {row.attempt_ref for row in self.engine.state.attempts.in_flight.values()}
         return [*{one.ref: one for one in self.dispatches if one.ref in held and run in (None, one.run)}.values()]
 
     def finish_attempts(self, run: str | None = None, **report: Any) -> None:

@@ -85,7 +85,7 @@ class RunDriver:
         self.settle()
 
     def _list_dispatches(self) -> list[Dispatch]:
-        rows = self.harness.engine.state.in_flight.values()
+        rows = self.harness.engine.state.attempts.in_flight.values()
         live = {row.attempt_ref for row in rows if row.state is not TaskState.CANCELLING}
         return [*{dispatch.ref: dispatch for dispatch in self.harness.dispatches if dispatch.ref in live}.values()]
 

@@ -54,9 +54,9 @@ from warrener.scheduling.alerts import Alert
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row, build_run_row
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.dispatch.limits import draw_tokens, rebalance_allocations
 from warrener_services.scheduler.engine import SchedulerEngine, TickEffects
 from warrener_services.scheduler.handlers import chunked_writes, commands
+from warrener_services.scheduler.loop.limit_allocator import draw_tokens, rebalance_allocations
 
 T = TypeVar("T")
 
@@ -320,7 +320,7 @@ class SchedulerHarness:
 
     def expand_run(self, run: RunId) -> None:
         """Plan a large run, as the scheduler loop does outside of the ticks."""
-        growth = self.engine.state.expansions[run]
+        growth = self.engine.state.runs.expansions[run]
         growth.chunks.extend(self.transact(self.engine.build_planning_job(run, growth, self.now).plan))
         self.engine.state.schedule_poll(self.now)
 
@@ -484,11 +484,11 @@ def _list_run_ids(tx: Transaction) -> list[RunId]:
 
 
 def _check_in_flight(state: Any, rows: list[TaskRow]) -> None:
-    assert {row.ref for row in rows} == state.in_flight.keys()
+    assert {row.ref for row in rows} == state.attempts.in_flight.keys()
     task_queues: dict[str, int] = {}
     used: dict[str, int] = {}
     for row in rows:
-        cached = state.in_flight[row.ref]
+        cached = state.attempts.in_flight[row.ref]
         for field in ("state", "attempt", "tries", "worker", "instance_id", "due_at", "started_at"):
             assert getattr(cached, field) == getattr(row, field), (row.ref, field)
         reached = row.state is not TaskState.UNREACHABLE
@@ -498,19 +498,21 @@ def _check_in_flight(state: Any, rows: list[TaskRow]) -> None:
         assert (row.instance_id is None) or row.worker is not None
         assert row.state not in (TaskState.RUNNING, TaskState.UNREACHABLE) or row.instance_id is not None
     filled = {task_queue: slots for task_queue, slots in task_queues.items() if slots}
-    assert {task_queue: one.in_flight for task_queue, one in state.queue_loads.items() if one.in_flight} == filled
-    assert {worker: slots for worker, slots in state.used_slots.items() if slots} == used
-    assert state.leases.keys() <= state.in_flight.keys()
+    assert {
+        task_queue: one.in_flight for task_queue, one in state.attempts.queue_loads.items() if one.in_flight
+    } == filled
+    assert {worker: slots for worker, slots in state.attempts.used_slots.items() if slots} == used
+    assert state.attempts.leases.keys() <= state.attempts.in_flight.keys()
 
 
 def _check_ready(state: Any, rows: dict[TaskRef, TaskRow]) -> None:
-    assert state.ready.keys() <= rows.keys()
-    for ref, cached in state.ready.items():
+    assert state.ready_queues.rows.keys() <= rows.keys()
+    for ref, cached in state.ready_queues.rows.items():
         assert (cached.state, cached.level, cached.ready_at) == (TaskState.READY, rows[ref].level, rows[ref].ready_at)
         assert cached.queued_at == rows[ref].queued_at
     for ref, row in rows.items():
         window = state.ready_queues.get(row.scheduling_key).window
-        assert (ref in window) == (ref in state.ready)
+        assert (ref in window) == (ref in state.ready_queues.rows)
         assert ref in window or window._spilled
 
 

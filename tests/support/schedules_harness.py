@@ -83,7 +83,7 @@ class SchedulesHarness(SchedulerHarness):
 
     def finish_calls(self) -> None:
         """Make the in-flight calls succeed, and advance the clock by one second."""
-        in_flight = {row.attempt_ref for row in self.engine.state.in_flight.values()}
+        in_flight = {row.attempt_ref for row in self.engine.state.attempts.in_flight.values()}
         dispatches = [one for one in self.dispatches if one.ref in in_flight]
         self.deliver(*(self.worker.report(one if one.token else self.grant(self.worker, one)) for one in dispatches))
         self.advance(seconds=1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from random import Random, SystemRandom
 from typing import cast
 
@@ -11,9 +11,16 @@ from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s, stopped_cpu_cloc
 from warrener.core.ids import get_creation_key
 from warrener.db.base import RestorePoint
 from warrener.db.rows.tasks import TaskRow
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.messages.signing import SchedulerKeys
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
-from warrener_services.scheduler.state.workers.registry import DEFAULT_MAX_WORKERS
+
+LEASE_MARGIN = timedelta(seconds=5)
+"""Extra time that the scheduler waits after a lease expires. By then the worker has stopped the attempt on its own."""
+
+
+DEFAULT_MAX_WORKERS = 5_000
+"""The default maximum number of workers in the registry."""
 
 _ATTEMPTS_PER_RESTORE = 100
 """The number of attempt numbers that are skipped for each minute between two incarnations of the database.
@@ -62,9 +69,13 @@ class SchedulerConfig:
         lease_s = row.policy.lease_s
         return self.lease if lease_s is None else timedelta(seconds=lease_s)
 
+    def get_lease_expiry(self, row: TaskRow, now: datetime) -> datetime:
+        """Return when the scheduler gives up on an attempt whose lease is granted or renewed now."""
+        return now + self.get_lease(row) + LEASE_MARGIN
 
-LEASE_MARGIN = timedelta(seconds=5)
-"""Extra time that the scheduler waits after a lease expires. By then the worker has stopped the attempt on its own."""
+    def get_dispatch_due_time(self, now: datetime, *, is_shared: bool) -> datetime:
+        """Return when to check an unclaimed dispatch. This is sooner for a specific worker, which may be dead."""
+        return now + (self.dispatch_timeout if is_shared else min(self.dispatch_timeout, HEARTBEAT_OVERDUE_AFTER))
 
 
 class _PicklableRandom(SystemRandom):

@@ -8,32 +8,26 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
-from typing import TypeVar
+from datetime import datetime
 
 from warrener.broker.base import Delivery, Message
-from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.errors import InvalidMessageError, describe_error
 from warrener.core.ids import RunId, RunKey, get_run_shard
-from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, TaskChanges
-from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.db.changes import ChangeSet
 from warrener.messages.base import MessageBody, decode
 from warrener.messages.control import MembershipUpdate, WakeupMessage
-from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, Heartbeat
+from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
-from warrener_services.scheduler.config import LEASE_MARGIN, SchedulerConfig
+from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.dispatch.demand import publish_demand
 from warrener_services.scheduler.dispatch.dispatcher import dispatch_ready_tasks
-from warrener_services.scheduler.dispatch.limits import declare_allocations
-from warrener_services.scheduler.dispatch.periodic_checks import load_broken_reserves
 from warrener_services.scheduler.handlers import commands
 from warrener_services.scheduler.handlers.chunked_writes import ReopenPlanningJob, write_next_chunk
 from warrener_services.scheduler.handlers.claims import handle_claims, process_pending_claims
 from warrener_services.scheduler.handlers.deliveries import build_dead_letter, decode_deliveries
-from warrener_services.scheduler.handlers.events import handle_wakeups, notify_event_processor, refresh_event_state
+from warrener_services.scheduler.handlers.events import handle_wakeups, notify_event_processor
 from warrener_services.scheduler.handlers.heartbeats import handle_heartbeat, handle_members, request_worker_attributes
 from warrener_services.scheduler.handlers.polling import (
     age_priorities,
@@ -50,32 +44,22 @@ from warrener_services.scheduler.handlers.reports import (
 )
 from warrener_services.scheduler.handlers.submissions import handle_submit
 from warrener_services.scheduler.handlers.timers import expire_overdue
-from warrener_services.scheduler.handlers.worker_failures import load_alerted_lost_workers
 from warrener_services.scheduler.lifecycle.admission import admit_next
 from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
 from warrener_services.scheduler.lifecycle.requeue import requeue_lost_dispatches
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.sites import unpin_lost_runs
 from warrener_services.scheduler.schedules.polling import request_schedule_refreshes, run_due_schedules
-from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.peers import PeerSchedulers
 from warrener_services.scheduler.state.runs import ChunkedExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
-from warrener_services.scheduler.state.validation import filter_valid_tasks, quarantine_row
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
-from warrener_services.scheduler.tick.config_files import refresh_scheduling_policy
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
-
-T = TypeVar("T")
-
 
 _RUN_TIME_BATCH_SIZE = 500
 """The maximum number of run time means saved in one transaction."""
 OUTBOX_BATCH_SIZE = 500
 """The maximum number of outbox messages read in one query."""
-
-_MIN_DISPATCH_EXTENSION = timedelta(seconds=5)
-"""The minimum time that a dispatch stays valid after a state reload, so that queued reports are handled first."""
 
 
 _MESSAGE_HANDLERS: Mapping[type[MessageBody], Callable[..., None]] = {
@@ -111,72 +95,11 @@ class SchedulerEngine:
         self.state = SchedulerState(fleet=WorkerRegistry(config.max_workers))
 
     def load(self, tx: Transaction, epochs: Mapping[int, int], now: datetime) -> list[Message]:
-        """Reload the state of these shards, and return up to `OUTBOX_BATCH_SIZE` unsent outbox messages.
-
-        Every running attempt gets a fresh lease, and every dispatch gets its full timeout again. Workers may have had
-        no reply for a while, and their reports may still be in the broker queue.
-        """
-        old = self.state
-        self.state = SchedulerState(
-            epochs=epochs,
-            fleet=old.fleet,
-            peers=old.peers,
-            history=old.history,
-            host_failures=old.host_failures,
-            quarantined_rows=old.quarantined_rows,
-            pending_alerts=old.pending_alerts,
-            lost_queues=old.lost_queues,
-            pending_claims=old.pending_claims,
-            site_monitor=old.site_monitor,
-            ignored=old.ignored,
-            scheduling=old.scheduling,
-            unmatched=old.unmatched,
-            cpu_usage=old.cpu_usage,
-            next_poll_at=now,
-            sites=tx.runs.get_sites(epochs),
-            paused=set(tx.runs.list_paused(epochs)),
-        )
-        for row in filter_valid_tasks(self.state, tx.tasks.list_in_flight(epochs), now):
-            self.state.track(row)
-            if row.state in LEASED_STATES or (row.state is TaskState.CANCELLING and row.instance_id is not None):
-                self.state.leases[row.ref] = now + self._config.get_lease(row) + LEASE_MARGIN
-            elif row.state is TaskState.DISPATCHED:
-                self.state.leases[row.ref] = _get_dispatch_deadline(row, old, now, self._config.dispatch_timeout)
-        for limit in tx.limits.list_retained(epochs):
-            self.state.limits.retain(limit)
-        refresh_scheduling_policy(self.state, tx)
-        declare_allocations(tx, self.state.peers.name, epochs, self.state.limits)
-        self.state.limits.is_declared = True
-        self.state.fleet.restrictions.set_suspensions(tx.suspensions.load(now), now)
-        self._clamp_due_times(tx, now)
-        self._quarantine_unreadable(tx, now)
-        self.state.lost_queues.recheck_all()
-        self.state.lost_workers = load_alerted_lost_workers(tx)
-        self.state.broken_reserves = load_broken_reserves(tx, now)
-        for crash in tx.host_restrictions.list_worker_crashes(epochs):
-            self.state.worker_crashes.setdefault(crash.task, []).append(crash)
-            self.state.crashed_instances.add(crash.instance_id)
-        for map_row in tx.maps.list_open(epochs):
-            self.state.maps.add(ActiveMap(map_row))
-        for ready_queue in tx.tasks.list_ready_queues(epochs):
-            self.state.ready_queues.edit_window(ready_queue, spilled=True)
+        """Replace the state with that of these shards, and return up to `OUTBOX_BATCH_SIZE` unsent outbox messages."""
+        # Replace the state before loading it, so that a rebalance in progress sees that its requests are outdated.
+        previous, self.state = self.state, self.state.create_successor(epochs, now)
+        self.state.load(tx, previous, self._config, now)
         return list(tx.messages.list_unsent(epochs, OUTBOX_BATCH_SIZE))
-
-    def _clamp_due_times(self, tx: Transaction, now: datetime) -> None:
-        """Cap the due times of in-flight attempts, which a scheduler with a fast clock may have set too far ahead."""
-        late: list[TaskChange] = []
-        for row in self.state.in_flight.values():
-            latest = self.state.leases.get(row.ref, now + self._config.dispatch_timeout)
-            if row.due_at is not None and row.due_at > latest + MAX_CLOCK_SKEW:
-                row.due_at = latest
-                late.append(TaskChange(row, row.state, row.attempt))
-        if late:
-            tx.write(
-                ChangeSet(
-                    epochs={change.row.shard: self.state.epochs[change.row.shard] for change in late},
-                    tasks=TaskChanges(updated=late),
-                )
-            )
 
     def reset(self) -> None:
         """Discard all state that holds timestamps. Call this after the clock has been adjusted."""
@@ -206,16 +129,19 @@ class SchedulerEngine:
         """
         tick = self._tick = Tick(self.state, self._config, tx, now)
         self.state.limits.needs_rebalance = False
-        tick.flush_pending_alerts()
-        refresh_event_state(tick)
+        for alert in self.state.quarantine.take_alerts():
+            tick.alert(alert)
+        self.state.events.refresh(tx, self.state.attempts, now)
+        if self.state.events.subscriptions:
+            tick.outbox.subscription_events = []
         if poll and is_poll_due(tick):
             age_priorities(tick)
             retry_quarantined_rows(tick)
         refill_windows(tick)
-        if poll and self.state.postponed_reports:
+        if poll and self.state.attempts.postponed_reports:
             apply_postponed_reports(tick)
         postponed = self._handle_all(tick, deliveries)
-        if self.state.pending_claims or self.state.fleet.duplicates:
+        if self.state.fleet.pending_claims or self.state.fleet.duplicates:
             process_pending_claims(tick)
         if poll:
             poll_database(tick)
@@ -229,14 +155,14 @@ class SchedulerEngine:
             _propagate_results(tick)
         admit_next(tick)
         request_worker_attributes(tick)
-        self.state.update_rates(now)
+        self.state.attempts.update_rates(now)
         self.state.clean_up(now)
         unpin_lost_runs(tick)
         tick.cpu.next_phase()
         dispatch_ready_tasks(tick)
         publish_demand(tick)
         request_schedule_refreshes(tick)
-        self._quarantine_unreadable(tx, now)
+        self.state.quarantine_unreadable(tx, now)
         has_inbox_items = notify_event_processor(tick)
         self.state.schedule_poll(tick.cpu.retry_at)
         changes = tick.finalize(sent)
@@ -253,11 +179,6 @@ class SchedulerEngine:
             crash_points,
             has_inbox_items,
         ), changes
-
-    def _quarantine_unreadable(self, tx: Transaction, now: datetime) -> None:
-        """Quarantine the task rows that the database layer could not decode."""
-        for ref, fault in tx.tasks.unreadable.items():
-            quarantine_row(self.state, ref, fault, now)
 
     def build_planning_job(
         self, run: RunId, expansion: ChunkedExpansion, now: datetime
@@ -314,7 +235,7 @@ class SchedulerEngine:
 
     def _submit(self, tick: Tick, delivery: Delivery, body: SubmitMessage) -> bool:
         """Accept as many runs of a submission as the CPU budget allows, and return whether all were handled."""
-        partial = self.state.partial_submissions
+        partial = self.state.runs.partial_submissions
         accepted = handle_submit(tick, body, partial.pop(delivery.body, ()) if partial else ())
         if len(accepted) < len(body.runs):
             partial[delivery.body] = accepted
@@ -349,7 +270,7 @@ class SchedulerEngine:
         tick, self._tick = self._tick, None
         if tick is None or tick.current_row is None:
             return None
-        quarantine_row(self.state, tick.current_row, describe_error(error), tick.now)
+        self.state.quarantine_row(tick.current_row, describe_error(error), tick.now)
         return tick.current_row
 
 
@@ -358,12 +279,3 @@ def _propagate_results(tick: Tick) -> None:
     propagate_task_results(tick)
     while expire_overdue(tick):
         propagate_task_results(tick)
-
-
-def _get_dispatch_deadline(row: TaskRow, old: SchedulerState, now: datetime, timeout: timedelta) -> datetime:
-    """Return when a dispatch times out after a state reload. Repeated reloads restart its timeout only once."""
-    known = old.in_flight.get(row.ref)
-    if known is None or known.attempt != row.attempt or row.ref not in old.leases:
-        # This is the timeout that a new dispatch gets.
-        return now + (timeout if row.worker is None else min(timeout, HEARTBEAT_OVERDUE_AFTER))
-    return max(old.leases[row.ref], now + _MIN_DISPATCH_EXTENSION)

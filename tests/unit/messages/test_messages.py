@@ -295,7 +295,7 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
         "full": job(timeout="90s", lease="2m", on_lost="hold", priority=9, slots=3, retry=2),
     })  # fmt: skip
     harness.add_workers(FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB))
-    rows = list(harness.engine.state.in_flight.values())
+    rows = list(harness.engine.state.attempts.in_flight.values())
 
     def write(tx: Any) -> tuple[DispatchBatch, DispatchBatch]:
         tick = Tick(harness.engine.state, harness.config, tx, harness.now)

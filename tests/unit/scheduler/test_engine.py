@@ -50,18 +50,18 @@ def test_finished_runs_leave_nothing_in_memory(
         harness.deliver(call_worker.report(harness.last_dispatch("b")))
         assert harness.get_run(run).state == RunState.SUCCEEDED
     state = harness.engine.state
-    assert not state.in_flight
-    assert not state.ready
-    assert not state.leases
-    assert not state.sites
-    assert not any(state.used_slots.values())
+    assert not state.attempts.in_flight
+    assert not state.ready_queues.rows
+    assert not state.attempts.leases
+    assert not state.runs.sites
+    assert not any(state.attempts.used_slots.values())
     assert not any(len(line.window) for line in state.ready_queues)
 
 
 def test_ready_tasks_beyond_memory_limit_stay_in_database(harness: SchedulerHarness) -> None:
     for number in range(30):
         harness.submit({f"t{n}": call() for n in range(200)}, RunSubmission(key=str(number)))
-    assert len(harness.engine.state.ready) <= 4_000
+    assert len(harness.engine.state.ready_queues.rows) <= 4_000
     harness.add_workers(FakeWorker("call-a", slots=100_000))
     for _ in range(10):
         harness.deliver()

@@ -268,10 +268,10 @@ class SchedulerMachine(RuleBasedStateMachine):
         harness.deliver()
         assert harness.transact(lambda tx: tx.messages.list_unsent(range(4), 10)) == []
         state = harness.engine.state
-        assert not state.in_flight
-        assert not state.ready
-        assert not state.leases
-        assert not state.sites
+        assert not state.attempts.in_flight
+        assert not state.ready_queues.rows
+        assert not state.attempts.leases
+        assert not state.runs.sites
 
     def _tasks(self, run: RunId) -> Any:
         return self.harness.transact(lambda tx: tx.tasks.list_by_run(run))

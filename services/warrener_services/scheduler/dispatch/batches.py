@@ -24,7 +24,6 @@ from warrener.scheduling.progress import format_progress_line
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, build_attempt_spec
 from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
-from warrener_services.scheduler.state.crashes import needs_isolation
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -79,7 +78,7 @@ def _is_light(row: TaskRow) -> bool:
 def _split_into_batches(
     state: SchedulerState, light: Sequence[TaskRow], task_queue: TaskQueue, workers: int, *, has_history: bool
 ) -> Iterator[list[TaskRow]]:
-    mean = timedelta(seconds=state.queue_loads[task_queue].mean_s)
+    mean = timedelta(seconds=state.attempts.queue_loads[task_queue].mean_s)
     size = compute_batch_size(dispatches=len(light), workers=workers, mean=mean, has_history=has_history)
     batch: list[TaskRow] = []
     size_bytes = 0
@@ -149,7 +148,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if not claim:
         app = task_queues.get_queue_app(row.task_queue) or ""
         token = f',"token":"{tick.config.keys.claims.direct_token(row.attempt_ref, app)}"'
-    isolated = ',"isolated":true' if needs_isolation(tick.state, row) else ""
+    isolated = ',"isolated":true' if tick.state.crashes.needs_isolation(row) else ""
     project_field = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
     progress = f',"progress":{json.dumps(previous_progress)}' if previous_progress else ""
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'

@@ -32,11 +32,11 @@ class DispatchBudget:
     """
 
     def __init__(self, tick: Tick, task_queue: TaskQueue, workers: Sequence[WorkerRecord]) -> None:
-        state, load = tick.state, tick.state.queue_loads[task_queue]
+        state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
         self._tick, self._task_queue, self._load, self._workers = tick, task_queue, load, workers
         self.reserves = state.scheduling.policy.reserves.get(task_queue, {})
         total_slots = sum([worker.slots for worker in workers]) + state.fleet.count_excess_slots(
-            task_queue, state.used_slots, tick.now
+            task_queue, state.attempts.used_slots, tick.now
         )
         self.sites = {worker.site for worker in workers}
         self._reserved_slots = {
@@ -62,7 +62,7 @@ class DispatchBudget:
             slots = min(share, slots - sum(entry.unreserved_in_flight for entry in peer_demands)) if held else share
         self.credit = compute_credit(
             slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
-            ending_soon=load.expected_ends.count_ending_soon(tick.now, state.in_flight),
+            ending_soon=load.expected_ends.count_ending_soon(tick.now, state.attempts.in_flight),
         )  # fmt: skip
         self.dispatched = 0
 
@@ -132,7 +132,9 @@ class DispatchBudget:
         peer_usage = state.peers.get_used_slots(self._tick.now)
         for worker, site in self._reserve_workers:
             total_slots[site] += worker.slots
-            free_slots[site] += worker.slots - state.used_slots.get(worker.name, 0) - peer_usage.get(worker.name, 0)
+            free_slots[site] += (
+                worker.slots - state.attempts.used_slots.get(worker.name, 0) - peer_usage.get(worker.name, 0)
+            )
         if full := {
             site
             for site, free in free_slots.items()
@@ -158,7 +160,9 @@ class DispatchBudget:
         sites: dict[str | None, str] = {worker.name: site for worker, site in self._reserve_workers}
         held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
         used: Counter[tuple[str, str]] = Counter()
-        for row in self._tick.state.in_flight.values() if any(self._load.classes[name] for name in held) else ():
+        for row in (
+            self._tick.state.attempts.in_flight.values() if any(self._load.classes[name] for name in held) else ()
+        ):
             if row.worker in sites:
                 used[sites[row.worker], row.scheduling_key.task_class] += row.slots
         return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
@@ -173,7 +177,10 @@ def has_strict_reserve(state: SchedulerState, task_queue: TaskQueue) -> bool:
 
 def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites: int) -> int:
     """Return how many of this scheduler's in-flight slots in a task queue are reserved slots."""
-    reserves, classes = state.scheduling.policy.reserves.get(task_queue, {}), state.queue_loads[task_queue].classes
+    reserves, classes = (
+        state.scheduling.policy.reserves.get(task_queue, {}),
+        state.attempts.queue_loads[task_queue].classes,
+    )
     return sum(
         [min(entry.slots[task_queue] * sites, classes[name]) for name, entry in reserves.items() if not entry.lend]
     )
@@ -183,7 +190,7 @@ def compute_queue_demand(state: SchedulerState, task_queue: TaskQueue) -> tuple[
     """Return the slots wanted by the tasks that wait only for slots, and the sum of their fair-share weights."""
     ready_queues = list(state.ready_queues.iter_waiting_for_slots(task_queue))
     weight = sum(
-        get_share_weight(key, state.share_usage.weights)
+        get_share_weight(key, state.ready_queues.share_usage.weights)
         for key in {ready_queue.share_key for ready_queue in ready_queues}
         if key
     )

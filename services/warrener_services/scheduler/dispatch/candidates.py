@@ -13,7 +13,6 @@ from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import get_worker_resources
-from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 from warrener.scheduling.placement.costs import (
     AffinityCost,
     AttributeValue,
@@ -25,7 +24,6 @@ from warrener.scheduling.placement.costs import (
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.task_policy import Affinity
 from warrener.workflow.worker_matching import build_candidate, build_dedication_selectors
-from warrener_services.scheduler.state.crashes import list_suspect_hosts
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
@@ -53,10 +51,12 @@ def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
 def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
     """Yield the placement costs that depend on where other tasks run: crash isolation, `spread` and `together`."""
     policy = row.policy
-    if len(tick.state.worker_crashes.get(row.ref, ())) >= SUSPECT_CRASH_COUNT:
-        yield AffinityCost("host", tuple((host, None) for host in sorted(list_suspect_hosts(tick.state))))
+    if tick.state.crashes.is_suspect(row.ref):
+        yield AffinityCost("host", tuple((host, None) for host in sorted(_list_suspect_hosts(tick.state))))
     if (spread := policy.spread) is not None:
-        others = (other for other in tick.state.affinity_tasks.get(row.run, {}).values() if other.policy.spread)
+        others = (
+            other for other in tick.state.attempts.affinity_tasks.get(row.run, {}).values() if other.policy.spread
+        )
         counts = Counter(_get_worker_attribute(tick, other.worker, spread.by) for other in others)
         maximum = spread.max or math.inf
         yield AffinityCost(
@@ -66,9 +66,20 @@ def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
         yield AffinityCost(together.by, ((anchor, 0),), None if together.required else together.weight * 1000)
 
 
+def _list_suspect_hosts(state: SchedulerState) -> set[str]:
+    """Return the hosts that have an in-flight task that is suspected of crashing workers."""
+    found = set()
+    for ref in filter(state.crashes.is_suspect, state.crashes.by_task):
+        row = state.attempts.in_flight.get(ref)
+        if row is not None and row.worker is not None:
+            worker = state.fleet.get(row.worker)
+            found.add(worker.host if worker else row.worker)
+    return found
+
+
 def _find_affinity_anchor(tick: Tick, row: TaskRow, together: Affinity) -> AttributeValue | None:
     """Return the attribute value (such as a host name) that `together` binds a task to, or None if it is unbound."""
-    anchors, key = tick.state.affinity_anchors.setdefault(row.run, {}), (together.tasks, together.by)
+    anchors, key = tick.state.runs.affinity_anchors.setdefault(row.run, {}), (together.tasks, together.by)
     if key in anchors:
         return anchors[key]
     if together.tasks:
@@ -77,7 +88,11 @@ def _find_affinity_anchor(tick: Tick, row: TaskRow, together: Affinity) -> Attri
         rows = sorted(map(tick.get_current, stored.values()), key=lambda other: together.tasks.index(other.name))
         worker = next((other.worker for other in rows if other.worker), None)
     else:
-        active = [other for other in tick.state.affinity_tasks.get(row.run, {}).values() if other.policy.sets_affinity]
+        active = [
+            other
+            for other in tick.state.attempts.affinity_tasks.get(row.run, {}).values()
+            if other.policy.sets_affinity
+        ]
         if active:
             return _get_worker_attribute(tick, active[0].worker, together.by)
         done = (
@@ -102,7 +117,7 @@ def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[P
     state, fleet, now = tick.state, tick.state.fleet, tick.now
     peer_usage = state.peers.get_used_slots(now)
     resources: list[Mapping[Any, Sequence[int]]] = [
-        state.resources,
+        state.attempts.resources,
         *(demand.resources for demand in state.peers.list_demands(now)),
     ]
     found = []
@@ -110,7 +125,7 @@ def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[P
         if worker.has_attributes and fleet.is_alive(worker.name, now):
             name, node = worker.name, build_empty_node(worker, worker.slots)
             node.free = ResourceVector(
-                worker.slots - state.used_slots.get(name, 0) - peer_usage.get(name, 0), *node.capacity[1:]
+                worker.slots - state.attempts.used_slots.get(name, 0) - peer_usage.get(name, 0), *node.capacity[1:]
             )
             for taken in resources:
                 if name in taken:

@@ -38,7 +38,9 @@ def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
         return 1
     if events.probe_requested.get(circuit.name) != events.read_at and circuit.can_probe(tick.now):
         events.probe_requested[circuit.name] = events.read_at
-        dispatch_times = (row.dispatched_at for row in tick.state.in_flight.values() if row.task_queue == task_queue)
+        dispatch_times = (
+            row.dispatched_at for row in tick.state.attempts.in_flight.values() if row.task_queue == task_queue
+        )
         if circuit.name not in events.probing_attempts.values() and not any(
             dispatched_at and dispatched_at > circuit.at for dispatched_at in dispatch_times
         ):

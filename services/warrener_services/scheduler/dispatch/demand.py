@@ -67,7 +67,7 @@ def publish_demand(tick: Tick) -> None:
     ):
         return
     used = (
-        _truncate_table(((name, n) for name, n in tick.state.used_slots.items() if n > 0), each_bytes=12)
+        _truncate_table(((name, n) for name, n in tick.state.attempts.used_slots.items() if n > 0), each_bytes=12)
         if peers.others
         else {}
     )
@@ -86,7 +86,7 @@ def publish_demand(tick: Tick) -> None:
         task_queues=detailed,
         used=used,
         slots=slots,
-        resources=_truncate_table(tick.state.resources.items(), each_bytes=32),
+        resources=_truncate_table(tick.state.attempts.resources.items(), each_bytes=32),
         reserved=dict(islice(reservations.iter_published_reservations(tick), _MAX_RESERVATIONS)),
     )
     tick.outbox.send_hint("demand", demand)
@@ -115,8 +115,10 @@ def _should_publish(tick: Tick, demands: dict[TaskQueue, QueueDemand], since: ti
 def _compute_demands(tick: Tick) -> dict[TaskQueue, QueueDemand]:
     state = tick.state
     found: dict[TaskQueue, QueueDemand] = {}
-    for task_queue in state.queue_loads.keys() | state.ready_queues.groups.keys():
-        in_flight = max(0, state.queue_loads[task_queue].in_flight if task_queue in state.queue_loads else 0)
+    for task_queue in state.attempts.queue_loads.keys() | state.ready_queues.groups.keys():
+        in_flight = max(
+            0, state.attempts.queue_loads[task_queue].in_flight if task_queue in state.attempts.queue_loads else 0
+        )
         state.ready_queues.list_heads(state.ready_queues.groups[task_queue])
         ready, weight = compute_queue_demand(state, task_queue)
         if in_flight or state.ready_queues.groups[task_queue].queues:
@@ -128,7 +130,7 @@ def _compute_demands(tick: Tick) -> dict[TaskQueue, QueueDemand]:
 
 def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand) -> QueueDemand:
     """Add the fields that schedulers use to enforce a task queue's reserves jointly."""
-    state, load = tick.state, tick.state.queue_loads[task_queue]
+    state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
     reserved = count_reserved_in_flight(
         state, task_queue, len({entry.site for entry in state.fleet.list_available(task_queue, tick.now)})
     )
@@ -164,7 +166,7 @@ def _iter_startable_tasks(tick: Tick, task_queue: TaskQueue) -> Iterator[TaskRow
 def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
     """Return the slot count of the largest in-flight task, for each task queue with a multi-slot task in flight."""
     found: dict[TaskQueue, int] = {}
-    for row in tick.state.in_flight.values():
+    for row in tick.state.attempts.in_flight.values():
         if row.slots > 1:
             found[row.task_queue] = max(row.slots, found.get(row.task_queue, 1))
     return found
@@ -173,13 +175,13 @@ def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
 def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand, max_task_slots: int) -> QueueDemand:
     """Add the fields that the autoscaler and multi-kind workers use to decide how many slots a task queue gets."""
     state = tick.state
-    load = state.queue_loads.get(task_queue)
+    load = state.attempts.queue_loads.get(task_queue)
     ready = list(islice(_iter_startable_tasks(tick, task_queue), _MAX_QUEUED))
     task_slots = [row.slots for row in ready]
     sites: Counter[str] = Counter()
     if task_queue in SITE_BOUND_QUEUES:
         for row in ready:
-            if is_valid_name(site := row.site or parse_site_name(state.sites.get(row.run))):
+            if is_valid_name(site := row.site or parse_site_name(state.runs.sites.get(row.run))):
                 sites[site] += row.slots
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(
@@ -199,5 +201,5 @@ def _affects_peer_shares(tick: Tick, task_queue: TaskQueue, demands: dict[TaskQu
     peers = tick.state.peers
     own = max(peers.get_published_demand(task_queue), demands[task_queue].total if task_queue in demands else 0)
     slots = sum(worker.slots for worker in tick.state.fleet.list_available(task_queue, tick.now))
-    slots += tick.state.fleet.count_excess_slots(task_queue, tick.state.used_slots, tick.now)
+    slots += tick.state.fleet.count_excess_slots(task_queue, tick.state.attempts.used_slots, tick.now)
     return peers.get_peer_demand(task_queue, tick.now) + own > slots

@@ -29,8 +29,7 @@ from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.budget import DispatchBudget
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
-from warrener_services.scheduler.dispatch.limits import acquire_limits, release_retained_limits
-from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer, get_dispatch_due_time
+from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer
 from warrener_services.scheduler.dispatch.reservations import get_unreserved_backfill_window
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec, check_next_spec
 from warrener_services.scheduler.lifecycle.sites import check_site_conflict
@@ -44,9 +43,8 @@ from warrener_services.scheduler.state.run_times import (
     get_backfill_duration_s,
     get_expected_s,
 )
-from warrener_services.scheduler.state.validation import find_row_fault, has_valid_numbers, quarantine_row
+from warrener_services.scheduler.state.validation import find_row_fault, has_valid_numbers
 from warrener_services.scheduler.state.workers.models import WorkerRecord
-from warrener_services.scheduler.tick.config_files import update_partition_keys
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -64,18 +62,18 @@ _LONG_S = LONG_TASK_DURATION.total_seconds()
 def dispatch_ready_tasks(tick: Tick) -> None:
     """Dispatch as many ready tasks to each task queue as its workers can start."""
     state, ready_queues = tick.state, tick.state.ready_queues
-    release_retained_limits(tick)
+    state.limits.release(tick.finished, tick.changes.limits)
     for condition in {
         state.limits.relaxed_conditions.popleft(): None for _ in range(len(state.limits.relaxed_conditions))
     }:
         ready_queues.wake(condition)
     if state.fleet.has_changed:
-        update_partition_keys(state)
+        ready_queues.update_partition_keys(state.fleet.dedications)
         state.fleet.has_changed = not ready_queues.wake_unmatched(tick.now)
     candidates = []
     for task_queue, group in ready_queues.groups.items():
         if group.queues:
-            is_crowded = state.queue_loads[task_queue].is_cut_short or ready_queues.wake(
+            is_crowded = state.attempts.queue_loads[task_queue].is_cut_short or ready_queues.wake(
                 (BLOCKED_BY_CAPACITY, task_queue)
             )
             fronts = ready_queues.list_heads(group)
@@ -84,7 +82,10 @@ def dispatch_ready_tasks(tick: Tick) -> None:
                 # Queue times and critical paths are comparable only within one task queue, so they are left out.
                 candidates.append(((first.level, first.deadline_at, first.ready_at), task_queue, workers, is_crowded))
             else:
-                state.queue_loads[task_queue].reservations, state.queue_loads[task_queue].is_cut_short = {}, False
+                (
+                    state.attempts.queue_loads[task_queue].reservations,
+                    state.attempts.queue_loads[task_queue].is_cut_short,
+                ) = {}, False
     # The order matters because several task queues may compete for the same limit.
     for _, task_queue, workers, is_crowded in sorted(candidates, key=itemgetter(0, 1)):
         max_dispatches = get_circuit_allowance(tick, task_queue) if state.events.circuits else None
@@ -107,7 +108,10 @@ class _QueueDispatcher:
         """Set up the pass. `max_dispatches` is the number of tasks that an open circuit lets through, if any."""
         self._max_dispatches = max_dispatches
         self._tick, self._state, self._task_queue, self._workers = tick, tick.state, task_queue, workers
-        self._ready_queues, self._load = tick.state.ready_queues.groups[task_queue], tick.state.queue_loads[task_queue]
+        self._ready_queues, self._load = (
+            tick.state.ready_queues.groups[task_queue],
+            tick.state.attempts.queue_loads[task_queue],
+        )
         self._budget = DispatchBudget(tick, task_queue, workers)
         self._placer = TaskPlacer(tick, task_queue, workers, self._budget, is_crowded=is_crowded)
         self._dispatched: list[tuple[TaskRow, float | None]] = []
@@ -122,7 +126,7 @@ class _QueueDispatcher:
         try:
             for key, (ref, worker, _, _) in list(self._load.reservations.items()):
                 del self._load.reservations[key]  # The reservation is created again below if it is still needed.
-                row = self._state.ready.get(ref)
+                row = self._state.ready_queues.rows.get(ref)
                 if row is not None and (ready_queue := self._state.ready_queues.get(row.scheduling_key)) is not None:
                     self._try_dispatch(ready_queue, row, reserved_worker=worker)
             while self._steps < MAX_STEPS and self._serve_next_queue():
@@ -270,8 +274,8 @@ class _QueueDispatcher:
         tick, state = self._tick, self._state
         # The row may have been corrupted while the task was waiting. Validating the spec too would take too long.
         if (type(row.policy) is CorruptPolicy or not has_valid_numbers(row)) and (fault := find_row_fault(row)):
-            quarantine_row(state, row.ref, fault, tick.now)
-        if state.quarantined_rows and state.is_quarantined(row.ref, tick.now):
+            state.quarantine_row(row.ref, fault, tick.now)
+        if state.quarantine and state.quarantine.holds(row.ref, tick.now):
             state.ready_queues.edit_window(row.scheduling_key).discard(row.ref)
             return None
         tick.current_row = row.ref
@@ -439,10 +443,16 @@ class _QueueDispatcher:
         tick, state, load = self._tick, self._state, self._load
         self._budget.spend(row.slots, scheduling_key.task_class)
         if row.limits:
-            acquire_limits(tick, row, ready_queue.key)
+            tick.fence_all_shards()  # The allocations are valid only while this scheduler leads all of its shards.
+            state.limits.acquire(row, ready_queue.key, tick.now, tick.changes.limits)
         if seconds is not None and seconds >= _LONG_S:
-            load.expected_ends.add(row.ref, compute_expected_end(tick.now, seconds), state.in_flight, load.in_flight)
-        due_at, has_start_timeout = get_dispatch_due_time(tick, is_shared=worker is None), row.due_at is not None
+            load.expected_ends.add(
+                row.ref, compute_expected_end(tick.now, seconds), state.attempts.in_flight, load.in_flight
+            )
+        due_at, has_start_timeout = (
+            tick.config.get_dispatch_due_time(tick.now, is_shared=worker is None),
+            row.due_at is not None,
+        )
         tick.transition(
             row,
             Transition.DISPATCH,
@@ -458,8 +468,7 @@ class _QueueDispatcher:
             row.due_at = cap_to_start_deadline(tick, row, due_at)
             state.schedule_poll(row.due_at)
         if ready_queue.share_key:
-            state.share_usage.charge_start(
-                state.ready_queues,
+            state.ready_queues.share_usage.charge_start(
                 row,
                 ready_queue.share_key,
                 (load.typical_s or DEFAULT_DURATION_S) if seconds is None else seconds,

@@ -6,14 +6,12 @@ They also retry blocked ready queues, and detect tasks whose requirements no wor
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import lru_cache, partial
 from itertools import islice
 
 from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import TaskQueue
-from warrener.db.base import Transaction
-from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch
@@ -23,7 +21,6 @@ from warrener.workflow.worker_matching import MatchBudget, explain_no_match
 from warrener_services.scheduler.dispatch.budget import count_reserved_in_flight, has_strict_reserve
 from warrener_services.scheduler.dispatch.candidates import build_base_candidate, build_empty_node
 from warrener_services.scheduler.lifecycle.sites import get_required_location
-from warrener_services.scheduler.state.limits import refresh_limits
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
     BLOCKED_BY_LIMIT,
@@ -33,13 +30,9 @@ from warrener_services.scheduler.state.ready_queues import (
 )
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
-from warrener_services.scheduler.tick.config_files import refresh_scheduling_policy
 from warrener_services.scheduler.tick.tick import Tick
 
 _CHECK_INTERVAL = timedelta(seconds=1)
-_SOLO_SAVE_INTERVAL = timedelta(seconds=10)
-_COMMIT_MARGIN = timedelta(seconds=2)
-_DECAY_INTERVAL = timedelta(seconds=30)
 _MATCH_INTERVAL = timedelta(seconds=5)
 """The interval between checks for unmatched tasks. A new scheduler has received its workers' heartbeats by then."""
 _MAX_MATCH_CHECKS = 100
@@ -53,8 +46,8 @@ def run_periodic_checks(tick: Tick) -> None:
     if limits.polled_at is not None and tick.now - limits.polled_at < _CHECK_INTERVAL:
         return
     limits.polled_at = tick.now
-    refresh_scheduling_policy(state, tick.tx)
-    tick.changes.limits.expired_holds = [hold for hold in refresh_limits(tick.tx, limits) if hold.until <= tick.now]
+    state.refresh_policy(tick.tx)
+    tick.changes.limits.expired_holds = [hold for hold in limits.refresh(tick.tx) if hold.until <= tick.now]
     limits.update_overdue(
         partial(_is_waiting_for_limits, state),
         partial(_has_matching_worker, tick),
@@ -65,23 +58,17 @@ def run_periodic_checks(tick: Tick) -> None:
     state.ready_queues.wake_all(BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BLOCKED_BY_PAUSE)
     state.fleet.has_changed = True  # Some changes are never announced, such as free disk space or the end of a drain.
     if state.scheduling.policy.shares is not None:
-        _sync_share_usage(tick)
+        state.ready_queues.sync_share_usage(tick.tx, state.peers, tick.now, tick.changes.limits)
     _alert_broken_reserves(tick)
-    state.matched_at = state.matched_at or tick.now
-    if tick.now - state.matched_at >= _MATCH_INTERVAL:
-        state.matched_at = tick.now
+    state.queue_alerts.matched_at = state.queue_alerts.matched_at or tick.now
+    if tick.now - state.queue_alerts.matched_at >= _MATCH_INTERVAL:
+        state.queue_alerts.matched_at = tick.now
         _alert_unmatched(tick)
-
-
-def load_broken_reserves(tx: Transaction, now: datetime) -> dict[TaskQueue, tuple[datetime, bool]]:
-    """Return the task queues with an open reserve alert, in the format of `SchedulerState.broken_reserves`."""
-    alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
-    return {TaskQueue(row.alert.subject): (now, True) for row in alerts if row.resolved_at is None}
 
 
 def _alert_broken_reserves(tick: Tick) -> None:
     """Raise an alert while other classes use strictly reserved slots, which a race or a lost worker can cause."""
-    state, broken = tick.state, tick.state.broken_reserves
+    state, broken = tick.state, tick.state.queue_alerts.broken_reserves
     for task_queue in sorted(map(TaskQueue, {*state.scheduling.policy.reserves, *broken})):
         taken = _count_misused_reserve(tick, task_queue)
         if taken is None:
@@ -124,12 +111,14 @@ def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
     if not (workers := state.fleet.list_available(task_queue, now)):
         return None
     sites = len({worker.site for worker in workers})
-    slots = sum(worker.slots for worker in workers) + state.fleet.count_excess_slots(task_queue, state.used_slots, now)
+    slots = sum(worker.slots for worker in workers) + state.fleet.count_excess_slots(
+        task_queue, state.attempts.used_slots, now
+    )
     demands = [
         entry.task_queues[task_queue] for entry in state.peers.list_demands(now) if task_queue in entry.task_queues
     ]
     used = (
-        state.queue_loads[task_queue].in_flight
+        state.attempts.queue_loads[task_queue].in_flight
         - count_reserved_in_flight(state, task_queue, sites)
         + sum(entry.unreserved_in_flight for entry in demands)
     )
@@ -155,26 +144,6 @@ def _has_matching_worker(tick: Tick, key: SchedulingKey) -> bool:
         explain_mismatch(candidate, build_empty_node(worker, worker.slots)) is None
         for worker in tick.state.fleet.list_available(ready_queue.key.task_queue, tick.now)
     )
-
-
-def _sync_share_usage(tick: Tick) -> None:
-    """Save this scheduler's fair-share usage and merge in that of the others.
-
-    A new scheduler treats the stored usage as its baseline, so all waiting owners start out equal.
-    """
-    state, usage, now = tick.state, tick.state.share_usage, tick.now
-    if usage.saved_at is None:
-        usage.known, usage.saved_at, usage.decayed_at = (
-            {row[:3]: row for row in tick.tx.limits.list_share_usage()},
-            now,
-            now,
-        )
-    if state.peers.others or now - usage.saved_at >= _SOLO_SAVE_INTERVAL:
-        rows = tick.tx.limits.list_share_usage(usage.saved_at - _COMMIT_MARGIN, exclude_scheduler=state.peers.name)
-        usage.merge_peer_usage(state.ready_queues, rows)
-        tick.changes.limits.share_usage, usage.saved_at = usage.take_unsaved(state.peers.name, now), now
-    if now - (usage.decayed_at or now) >= _DECAY_INTERVAL:
-        usage.apply_decay(state.ready_queues, now)
 
 
 @lru_cache(maxsize=4096)
@@ -213,7 +182,7 @@ def _alert_unmatched(tick: Tick) -> None:
                 ),
                 row,
             )
-    before, state.unmatched, budget = state.unmatched, set(), MatchBudget()
+    before, state.queue_alerts.unmatched, budget = state.queue_alerts.unmatched, set(), MatchBudget()
     for subject, row in islice(firsts.items(), _MAX_MATCH_CHECKS):
         workers = [
             entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", parse_site_name(entry.site))
@@ -223,7 +192,7 @@ def _alert_unmatched(tick: Tick) -> None:
         matches = budget.has_match(entry, _iter_empty_nodes(workers)) if is_described else None
         reason = explain_no_match(entry, [*_iter_empty_nodes(workers)]) if matches is False else None
         if reason or (matches is None and subject in before):
-            state.unmatched.add(subject)
+            state.queue_alerts.unmatched.add(subject)
         if reason and subject not in before:
             text = f"no known worker can run {row.name} of {row.workflow}; the task is waiting for a matching worker"
             suggested_command = f"warrener why {row.run}"
@@ -237,7 +206,7 @@ def _alert_unmatched(tick: Tick) -> None:
                     owner=row.owner,
                 )
             )
-    for subject in sorted(before - state.unmatched):
+    for subject in sorted(before - state.queue_alerts.unmatched):
         tick.alert(
             Alert(
                 AlertKind.NO_MATCH,

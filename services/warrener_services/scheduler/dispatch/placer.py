@@ -11,14 +11,13 @@ import json
 import math
 from collections import defaultdict
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import cached_property
 from typing import NamedTuple
 
 from warrener.core.ids import WorkerName
 from warrener.core.task_queues import TaskQueue, get_queue_app
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.scheduling.placement.capacity import FreeCapacity, PlacementCostTable, get_locality_wait_s
 from warrener.scheduling.placement.costs import PlacementCandidate
 from warrener.scheduling.placement.resources import NO_RESOURCES, ONE_SLOT, get_cache_keys
@@ -106,7 +105,7 @@ class TaskPlacer:
             self._places_all
             or scheduling_key.need != ONE_SLOT
             or scheduling_key.requirements_digest
-            or row.ref in self._state.worker_crashes
+            or row.ref in self._state.crashes.by_task
         ):
             return False
         if (
@@ -205,7 +204,7 @@ class TaskPlacer:
             return
         cost_table, load, rows = (
             self._capacity.cost_table,
-            self._state.queue_loads[self._task_queue],
+            self._state.attempts.queue_loads[self._task_queue],
             defaultdict[PlacementCandidate, list[TaskRow]](list),
         )
         greedy: list[tuple[PlacementCandidate, int, int]] = []
@@ -258,7 +257,9 @@ class TaskPlacer:
         if (found := capacity.find_cheapest(candidate)) is not None:
             capacity.allocate(candidate, found[0])
             self._chosen.append((row, candidate, *found))
-            due_at = cap_to_start_deadline(self._tick, row, get_dispatch_due_time(self._tick, is_shared=False))
+            due_at = cap_to_start_deadline(
+                self._tick, row, self._tick.config.get_dispatch_due_time(self._tick.now, is_shared=False)
+            )
             self._tick.update_task(row, worker=capacity.cost_table.nodes[found[0]].worker, due_at=due_at)
 
     def _build_candidate(
@@ -276,7 +277,7 @@ class TaskPlacer:
             if state.fleet.restrictions.suspensions.planned or self._has_speeds
             else 0.0
         )
-        is_reserved = state.peers.others or state.queue_loads[self._task_queue].reservations
+        is_reserved = state.peers.others or state.attempts.queue_loads[self._task_queue].reservations
         max_duration_s = 0.0 if is_owed else get_backfill_duration_s(state.history, row) if is_reserved else math.inf
         return PlacementCandidate(*base[:5], self._get_cached_inputs(row), duration_s, max_duration_s, found)
 
@@ -306,7 +307,7 @@ class TaskPlacer:
             for _, cohort in capacity.cost_table.get_costs(candidate)
             for n in cohort.members
         }
-        own_slots = sum(state.used_slots.get(name, 0) for name in names)
+        own_slots = sum(state.attempts.used_slots.get(name, 0) for name in names)
         peer_slots = [sum(other.used.get(name, 0) for name in names) for other in state.peers.list_demands(now)]
         return max(peer_slots, default=0) > own_slots + bool(own_slots)
 
@@ -328,12 +329,14 @@ class TaskPlacer:
         )
 
     def _only_dedicated_are_free(self) -> bool:
-        idle = sum(max(0, worker.slots - self._state.used_slots.get(worker.name, 0)) for worker in self._dedicated)
+        idle = sum(
+            max(0, worker.slots - self._state.attempts.used_slots.get(worker.name, 0)) for worker in self._dedicated
+        )
         is_spent = self._budget.dispatched + idle >= self._budget.credit.free
         return len(self._dedicated) == len(self._workers) or (bool(self._dedicated) and is_spent)
 
     def _estimate_duration_s(self, seconds: float | None) -> float:
-        return self._state.queue_loads[self._task_queue].typical_s if seconds is None else seconds
+        return self._state.attempts.queue_loads[self._task_queue].typical_s if seconds is None else seconds
 
     @cached_property
     def _slots(self) -> int:
@@ -366,10 +369,3 @@ class TaskPlacer:
         return bool(
             min(max(loads), 1) - min(loads) >= _MIN_LOAD_SPREAD or max(speeds) >= _MIN_SPEED_RATIO * min(speeds)
         )
-
-
-def get_dispatch_due_time(tick: Tick, *, is_shared: bool) -> datetime:
-    """Return when to check an unclaimed dispatch. This is sooner for a specific worker, which may be dead."""
-    return tick.now + (
-        tick.config.dispatch_timeout if is_shared else min(tick.config.dispatch_timeout, HEARTBEAT_OVERDUE_AFTER)
-    )

@@ -48,7 +48,7 @@ def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers
     """
     ahead = [
         requirement_key
-        for priority, requirement_key in tick.state.queue_loads[row.task_queue].reservations
+        for priority, requirement_key in tick.state.attempts.queue_loads[row.task_queue].reservations
         if priority >= row.priority
     ]
     return _build_reservation_key(row, candidate)[1] not in ahead and 2 * len(ahead) < workers
@@ -66,7 +66,7 @@ def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, Backfil
     }
     return found | {
         reservation.worker: reservation.vacancy.backfill
-        for reservation in tick.state.queue_loads[task_queue].reservations.values()
+        for reservation in tick.state.attempts.queue_loads[task_queue].reservations.values()
     }
 
 
@@ -77,7 +77,7 @@ def reserve_worker(
 
     `reserved_worker` is the worker that the task had reserved before, if any.
     """
-    nodes, reservations = capacity.cost_table.nodes, tick.state.queue_loads[row.task_queue].reservations
+    nodes, reservations = capacity.cost_table.nodes, tick.state.attempts.queue_loads[row.task_queue].reservations
     members = [n for _, cohort in capacity.cost_table.get_costs(candidate) for n in cohort.members]
     eligible = {nodes[n].worker: n for n in members if nodes[n].backfill is None or nodes[n].worker == reserved_worker}
     eligible = {
@@ -99,7 +99,7 @@ def reserve_worker(
 
 def _list_expected_releases(tick: Tick, workers: Container[str]) -> dict[str, list[ExpectedRelease]]:
     found: dict[str, list[ExpectedRelease]] = defaultdict(list)
-    for row in tick.state.in_flight.values():
+    for row in tick.state.attempts.in_flight.values():
         if row.worker is not None and row.worker in workers and row.state is not TaskState.UNREACHABLE:
             need = ResourceVector(row.slots, *row.scheduling_key.need[1:])
             found[row.worker].append((_get_remaining_s(tick, row), need))
@@ -127,7 +127,7 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
     }
     releases = [
         (_get_remaining_s(tick, row), ResourceVector(row.slots))
-        for row in tick.state.in_flight.values()
+        for row in tick.state.attempts.in_flight.values()
         if row.task_queue == large_task.task_queue and row.scheduling_key.task_class not in held
     ]
     free = max(0, free)
@@ -137,7 +137,7 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
 
 def iter_published_reservations(tick: Tick) -> Iterator[tuple[str, ReservationHint]]:
     """Yield this scheduler's reservations, by worker name, in the form used by demand messages."""
-    for load in tick.state.queue_loads.values():
+    for load in tick.state.attempts.queue_loads.values():
         for task, worker, (in_s, _, spare), at in load.reservations.values():
             within_s = max(0.0, in_s - (tick.now - at).total_seconds()) if in_s <= MAX_DURATION_S else None
             amounts = [min(max(0, amount), UNLIMITED) for amount in spare]

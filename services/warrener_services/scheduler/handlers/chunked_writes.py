@@ -37,7 +37,7 @@ from warrener_services.scheduler.lifecycle.expansion import CHUNK_BYTES
 from warrener_services.scheduler.lifecycle.pausing import end_pause
 from warrener_services.scheduler.lifecycle.rerun import reopen_run
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
-from warrener_services.scheduler.state.runs import ReopenChunk
+from warrener_services.scheduler.state.runs import ReopenChunk, Runs
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -58,7 +58,10 @@ class ReopenPlanningJob:
     def plan(self, tx: Transaction) -> Iterator[ReopenChunk]:
         """Execute the command in a scratch tick that is never committed, and return its changes as chunks."""
         tick = Tick(
-            SchedulerState(epochs={self.shard: self.epoch}, paused={self.command.run}), self.config, tx, self.now
+            SchedulerState(epochs={self.shard: self.epoch}, runs=Runs(paused={self.command.run})),
+            self.config,
+            tx,
+            self.now,
         )
         run = tick.runs.get_for_update(self.command.run)
         if run is None:
@@ -160,7 +163,7 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
 def write_next_chunk(tick: Tick) -> None:
     """Write the next planned chunk of a large run, if one is available."""
     run_id, expansion = next(
-        ((run, expansion) for run, expansion in tick.state.expansions.items() if expansion.chunks), (None, None)
+        ((run, expansion) for run, expansion in tick.state.runs.expansions.items() if expansion.chunks), (None, None)
     )
     if run_id is None or expansion is None:
         return
@@ -172,7 +175,7 @@ def write_next_chunk(tick: Tick) -> None:
     else:
         is_last = write_new_run_chunk(tick, run, chunk)
     if is_last:
-        del tick.state.expansions[run_id]
+        del tick.state.runs.expansions[run_id]
         if expansion.command is not None:
             tick.changes.commands.done.append(expansion.command.id)
     else:

@@ -12,7 +12,6 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import Claim, ClaimBatch
-from warrener_services.scheduler.config import LEASE_MARGIN
 from warrener_services.scheduler.dispatch.candidates import explain_worker_mismatch
 from warrener_services.scheduler.handlers.worker_failures import record_silence
 from warrener_services.scheduler.lifecycle.sites import (
@@ -45,7 +44,7 @@ def handle_claims(tick: Tick, message: ClaimBatch, *, has_heartbeat: bool = Fals
     if worker is not None and (has_heartbeat or not _may_have_changed(tick, worker, message)):
         _answer_claims(tick, worker, message)
     elif message.claims:
-        tick.state.pending_claims.add(message, tick.now)
+        tick.state.fleet.pending_claims.add(message, tick.now)
         tick.state.schedule_poll(tick.now + HEARTBEAT_WAIT)
 
 
@@ -56,7 +55,7 @@ def _may_have_changed(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> 
     """
     if message.instance_id <= worker.instance_id:
         return False
-    rows = (tick.state.in_flight.get(claim.task) for claim in message.claims)
+    rows = (tick.state.attempts.in_flight.get(claim.task) for claim in message.claims)
     return any(
         row is not None
         and (
@@ -86,12 +85,12 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
         if refusal is not None:
             replies.refusals.append(_build_refusal(message, claim, refusal))
             continue
-        row = tick.state.in_flight[claim.task]
+        row = tick.state.attempts.in_flight[claim.task]
         if row.state is TaskState.DISPATCHED:
             _grant(tick, row, message)
             pin_run_to_site(tick, row, location)
         else:  # The claim is a repeat. The worker measures its lease from this claim, so extend the lease to match.
-            tick.state.leases[row.ref] = tick.now + tick.config.get_lease(row) + LEASE_MARGIN
+            tick.state.attempts.leases[row.ref] = tick.config.get_lease_expiry(row, tick.now)
         token = tick.config.keys.claims.token(claim.ref, message.worker, message.instance_id)
         run_site = get_cross_site_origin(tick, row, location)
         replies.grants.append(
@@ -105,7 +104,7 @@ def process_pending_claims(tick: Tick) -> None:
     A refused worker returns the dispatch to the queue, so that a known worker can take it. Heartbeats are also
     requested for worker names that several instances may be using.
     """
-    pending = tick.state.pending_claims
+    pending = tick.state.fleet.pending_claims
     for message in pending.take_expired(tick.now):
         replies = tick.outbox.get_replies(message.worker, message.instance_id)
         reason = f"no heartbeat was received from {message.worker}"
@@ -127,8 +126,8 @@ def _build_refusal(message: ClaimBatch, claim: Claim, reason: str, *, requeue: b
 # one return per reason
 def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: Claim) -> str | None:  # noqa: PLR0911
     """Return why a claim must be refused, or None if the worker may take the attempt or already holds it."""
-    row = tick.state.in_flight.get(claim.task)
-    if row is None or row.attempt != claim.attempt:
+    row = tick.state.attempts.get(claim.task, claim.attempt)
+    if row is None:
         if claim.token is not None:
             # A direct call is claimed soon after it starts, so a late claim suggests that the call blocked its worker.
             record_silence(tick, claim.ref)
@@ -188,7 +187,7 @@ def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
     arrives within `RECLAIM_WINDOW`.
     """
     due_at = tick.now + RECLAIM_WINDOW
-    tick.state.leases.pop(row.ref, None)
+    tick.state.attempts.leases.pop(row.ref, None)
     if row.due_at is None or due_at < row.due_at:
         tick.mark_dirty(row)
         row.due_at = due_at
@@ -196,8 +195,10 @@ def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
 
 
 def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
-    due_at = tick.now + tick.config.get_lease(row) + LEASE_MARGIN
-    tick.state.leases.pop(row.ref, None)  # Drop the extension that the dispatch got when the state was reloaded.
+    due_at = tick.config.get_lease_expiry(row, tick.now)
+    tick.state.attempts.leases.pop(
+        row.ref, None
+    )  # Drop the extension that the dispatch got when the state was reloaded.
     tick.state.fleet.mark_responsive(message.worker)
     worker = tick.state.fleet.get(message.worker)
     outlives = worker is not None and worker.jobs_outlive_worker

@@ -143,10 +143,10 @@ def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> boo
     was_paused = run.paused_at is not None
     tick.runs.unqueue(run)
     done = _start_command(tick, run, command)
-    if was_paused and run.id in tick.state.expansions:
+    if was_paused and run.id in tick.state.runs.expansions:
         # Writing the last chunk ends the pause, so the run must be paused again afterwards.
         tick.changes.commands.new.append(NewRunCommand(run.id, "pause", tick.now))
-    elif run.is_reopening and run.id not in tick.state.expansions:
+    elif run.is_reopening and run.id not in tick.state.runs.expansions:
         end_pause(tick, run)
     return done
 
@@ -253,7 +253,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
         run.cancelled_by_operator = True
     # Cancelling ends a pause, so that `finally` and cleanup tasks can start. A pause of the parent run still applies.
     if run.paused_at is not None and (
-        detail in (OPERATOR_CANCEL_DETAIL, CANCEL_ALL_DETAIL) or run.parent not in tick.state.paused
+        detail in (OPERATOR_CANCEL_DETAIL, CANCEL_ALL_DETAIL) or run.parent not in tick.state.runs.paused
     ):
         end_pause(tick, run)
     is_expanded = run.state != RunState.ACCEPTED
@@ -274,7 +274,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
 
 def _list_cancellable_tasks(tick: Tick, run: RunRow, limit: int) -> tuple[list[TaskRow], bool]:
     """Return a batch of cancellable tasks and whether it is the last. If it is not, request an immediate tick."""
-    stored, is_complete = tick.state.run_cursors.read_next(
+    stored, is_complete = tick.state.runs.cursors.read_next(
         run.id, limit, partial(tick.tx.tasks.list_open, run.id, limit)
     )
     if not is_complete:
@@ -289,7 +289,7 @@ def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         return run.state != RunState.ACCEPTED or run.previous_state is not None
     cancel_all = json.loads(command.detail or "{}").get("everything")
     # In-flight tasks stay unfinished, so enlarge the batch to keep them from crowding out other tasks.
-    busy = sum(row.run == run.id for row in tick.state.in_flight.values())
+    busy = sum(row.run == run.id for row in tick.state.attempts.in_flight.values())
     rows, is_complete = _list_cancellable_tasks(
         tick, run, CANCEL_BATCH_SIZE + busy + len(tick.tx.runs.list_active_children(run.id))
     )
@@ -414,7 +414,7 @@ def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) ->
 
 def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Apply a new definition, new parameters or a new priority to an unfinished run."""
-    if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.state.expansions:
+    if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.state.runs.expansions:
         revise_unstarted(tick, run, json.loads(command.detail or "{}"))
         return True
     reject_large_run(run)
@@ -555,7 +555,7 @@ def _reject_earlier_restarts(tick: Tick, run: RunRow, cancel: RunCommand) -> Non
     for other in tick.tx.commands.list_by_run(run.id):
         if other.id < cancel.id and other.action in REOPENING_ACTIONS and other.id not in tick.changes.commands.done:
             tick.changes.commands.done.append(other.id)
-            tick.state.quarantined_rows.pop((run.id, other.id), None)  # SQLite may reuse this ID for the next command.
+            tick.state.quarantine.remove((run.id, other.id))  # SQLite may reuse this ID for the next command.
             _record_audit_entry(tick, other, _WITHDRAWN_MESSAGE)
 
 

@@ -18,11 +18,9 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import dump_json, dump_json_unicode
 from warrener.core.kinds import MAX_OUTPUT_BYTES
 from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, TaskState, Transition, WaitType
-from warrener.core.timezones import SECOND
 from warrener.db.rows.events import ANY_KEY, EVENT_PROCESSOR_SHARD, InboxItemType, WakeReason, WakeupRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.conditions.run_windows import get_time_key
-from warrener.events.journal import MAX_SUBSCRIPTIONS, parse_event_filter
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
 from warrener.messages.control import WakeupMessage
 from warrener.scheduling.wait_state import CacheHit
@@ -43,7 +41,7 @@ def handle_wakeups(tick: Tick) -> None:
     state = tick.state
     if not state.events.has_wakeups or not state.epochs:
         return
-    limit = _WAKEUP_BATCH_SIZE + len(state.quarantined_rows)
+    limit = _WAKEUP_BATCH_SIZE + len(state.quarantine)
     page = tick.tx.events.list_wakeups(state.epochs, limit)
     found = {wakeup.id: wakeup for wakeup in page}
     for exclusion in tick.cpu.get_exclusions("wakeups") if len(page) == limit else ():
@@ -54,7 +52,7 @@ def handle_wakeups(tick: Tick) -> None:
     tick.cpu.next_phase()
     for wakeup in wakeups:
         tick.current_row = ref = TaskRef(wakeup.run, wakeup.n)
-        if state.is_quarantined(ref, tick.now) or ref in tick.tx.tasks.unreadable or not tick.owns(wakeup.shard):
+        if state.quarantine.holds(ref, tick.now) or ref in tick.tx.tasks.unreadable or not tick.owns(wakeup.shard):
             continue
         row = tick.get_current(rows[ref]) if ref in rows else None
         if row is not None and not tick.cpu.allows(row):
@@ -149,32 +147,9 @@ def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None
         )
 
 
-_MAX_CIRCUITS = 10_000
 _NON_URGENT_ITEM_TYPES = (InboxItemType.RUNS, InboxItemType.EVENTS)
 """Inbox items that do not wake the event processor. Nearly every tick writes them, so they are left to its next poll.
 """
-
-
-def refresh_event_state(tick: Tick) -> None:
-    """Reload the circuits and subscriptions at the start of a tick if they are more than a second old."""
-    events, rows = tick.state.events, tick.tx.events
-    if events.read_at is None or not events.read_at <= tick.now < events.read_at + SECOND:
-        events.read_at, events.has_wakeups, subscriptions = tick.now, True, []
-        # Load the `external:` and `target:` circuits, and skip the `host:` circuits that sort between them. Sensors
-        # can create any number of those.
-        external_circuits = rows.circuits.find(_MAX_CIRCUITS, after="h", backwards=True)
-        events.circuits = {
-            entry.name: entry for entry in (*external_circuits, *rows.circuits.find(_MAX_CIRCUITS, after="t"))
-        }
-        for entry in rows.subscriptions.find(MAX_SUBSCRIPTIONS):
-            with suppress(ValueError, TypeError, AttributeError):  # A corrupt subscription must not stop the scheduler.
-                subscriptions.append((entry.name, entry.project, parse_event_filter(entry.rule)))
-        events.subscriptions = subscriptions
-        for ref in [*events.probing_attempts]:
-            if (row := tick.state.in_flight.get(ref.task)) is None or row.attempt != ref.attempt:
-                del events.probing_attempts[ref]
-    if events.subscriptions:
-        tick.outbox.subscription_events = []
 
 
 def notify_event_processor(tick: Tick) -> bool:

@@ -16,13 +16,11 @@ from warrener.messages.dispatches import DuplicateWorkerNotice, StopCommand
 from warrener.messages.heartbeats import EndedInstance, Heartbeat, HeartbeatRequest, HeldAttempt
 from warrener.messages.signing import is_same_token
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.scheduler.config import LEASE_MARGIN
 from warrener_services.scheduler.dispatch.circuits import record_reachability
 from warrener_services.scheduler.handlers.claims import handle_claims
 from warrener_services.scheduler.handlers.reports import record_progress
 from warrener_services.scheduler.handlers.tokens import verify_holder_token, verify_instance_token, was_granted
 from warrener_services.scheduler.handlers.worker_failures import (
-    clear_instance_crashes,
     record_direct_crash,
     record_worker_crash,
 )
@@ -39,16 +37,16 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     for held in heartbeat.attempts:
         if not tick.owns(get_run_shard(held.run)):
             continue
-        row = tick.state.in_flight.get(held.task)
-        if row is None or row.attempt != held.attempt or not verify_holder_token(tick, row, heartbeat, held.token):
+        row = tick.state.attempts.get(held.task, held.attempt)
+        if row is None or not verify_holder_token(tick, row, heartbeat, held.token):
             _stop_unowned_attempt(tick, heartbeat, held)
             continue
-        lease = tick.now + tick.config.get_lease(row) + LEASE_MARGIN
+        lease = tick.config.get_lease_expiry(row, tick.now)
         if row.state is TaskState.UNREACHABLE:
             tick.transition(row, Transition.REGAIN_CONTACT, due_at=row.due_at or lease, message=None)
         if row.state is TaskState.CANCELLING:
             tick.outbox.stop(row, "cancelled")
-        tick.state.leases[row.ref] = lease
+        tick.state.attempts.leases[row.ref] = lease
         if held.progress is not None:
             record_progress(tick, row, held.progress)
             record_reachability(tick, row, held.progress)
@@ -116,12 +114,11 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
         tick.alert(alert)
     if fleet.restrictions.is_stale:
         tick.state.schedule_poll(tick.now)
-    if heartbeat.instance_id in tick.state.crashed_instances:
-        clear_instance_crashes(tick, heartbeat.instance_id)
+    tick.state.crashes.revive(heartbeat.instance_id, tick.changes.workers)
     if not known:
         return
-    if tick.state.pending_claims:
-        for message in tick.state.pending_claims.take(heartbeat.worker):
+    if tick.state.fleet.pending_claims:
+        for message in tick.state.fleet.pending_claims.take(heartbeat.worker):
             handle_claims(tick, message, has_heartbeat=True)
     for lost in heartbeat.lost_queues:
         if fleet.serves(heartbeat.worker, TaskQueue(lost.task_queue)):
@@ -157,7 +154,7 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
     listed = {held.task for held in heartbeat.attempts}
     # A job that runs outside the worker process cannot have crashed it.
     is_harmless = heartbeat.detached_jobs or heartbeat.state == "leaving"
-    for row in list(tick.state.in_flight.values()):
+    for row in list(tick.state.attempts.in_flight.values()):
         if row.worker != heartbeat.worker or row.instance_id not in ended or row.ref in listed:
             continue
         if row.state is TaskState.CANCELLING:
@@ -192,7 +189,7 @@ def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence
 def handle_members(tick: Tick, message: MembershipUpdate) -> None:
     """Mark the attempts on failed hosts as unreachable. Their leases stay valid, because the host may come back."""
     if tick.state.fleet.record_members(message, tick.now) and (lost := tick.state.fleet.list_lost()):
-        for row in list(tick.state.in_flight.values()):
+        for row in list(tick.state.attempts.in_flight.values()):
             if row.state is TaskState.RUNNING and row.worker in lost:
                 tick.transition(row, Transition.LOSE_CONTACT)
 

@@ -92,7 +92,7 @@ def _alert_fleet_full(tick: Tick) -> None:
 
 def _recall_dispatches(tick: Tick, workers: set[str]) -> None:
     """Requeue the unclaimed dispatches of workers that may no longer accept work."""
-    for row in list(tick.state.in_flight.values()):
+    for row in list(tick.state.attempts.in_flight.values()):
         if row.state is TaskState.DISPATCHED and row.worker in workers:
             requeue(tick, row)
 
@@ -134,7 +134,7 @@ def clear_quarantine(tick: Tick, host: str) -> None:
     known = restrictions.quarantines.pop(host, None)
     if known is not None and known.quarantine_count:
         tick.alert(Alert(AlertKind.HOST_QUARANTINED, host, f"host {host} is no longer quarantined", resolved=True))
-    tick.state.host_failures.clear(host)
+    tick.state.fleet.host_failures.clear(host)
     tick.quarantines[host] = None
     restrictions.is_stale = True
 
@@ -158,7 +158,7 @@ def count_worker_crash(tick: Tick, worker: str, instance_id: str, tasks: Collect
     crash in their own shards.
     """
     known = tick.state.fleet.get(worker)
-    if known is None or not tick.state.host_failures.record_crash(instance_id):
+    if known is None or not tick.state.fleet.host_failures.record_crash(instance_id):
         return
     quarantine = tick.state.fleet.restrictions.quarantines.get(known.host)
     if quarantine is None or (quarantine.at <= known.get_last_heartbeat(instance_id) and quarantine.at < tick.now):
@@ -170,7 +170,7 @@ def record_attempt_failure(tick: Tick, row: TaskRow, worker: str, report: Attemp
     known = tick.state.fleet.get(worker)
     if known is None or report.cause is None:
         return
-    is_host_fault = report.cause in _HOST_COMPARABLE_CAUSES and tick.state.host_failures.record_failure(
+    is_host_fault = report.cause in _HOST_COMPARABLE_CAUSES and tick.state.fleet.host_failures.record_failure(
         row, known.host, tick.now
     )
     if report.blames_host or is_host_fault:
@@ -186,14 +186,14 @@ def record_attempt_success(tick: Tick, row: TaskRow, worker: str) -> None:
     if known is None:
         return
     if row.kind in _HOST_COMPARABLE_CAUSES:
-        tick.state.host_failures.record_success(row.kind, known.host, tick.now)
+        tick.state.fleet.host_failures.record_success(row.kind, known.host, tick.now)
     quarantine = quarantines.get(known.host)
     if quarantine is not None and record_host_success(quarantine, tick.now) is None:
         clear_quarantine(tick, known.host)
 
 
 def _count_host_failure(tick: Tick, host: str, tasks: Collection[TaskRef], reason: str) -> None:
-    if not tick.state.host_failures.record_blame(host, tasks):
+    if not tick.state.fleet.host_failures.record_blame(host, tasks):
         return
     known = tick.state.fleet.restrictions.quarantines.get(host)
     quarantine = record_host_failure(known, host, reason, tick.now)

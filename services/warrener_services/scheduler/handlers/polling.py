@@ -22,7 +22,6 @@ from warrener_services.scheduler.handlers.timers import handle_due_task, recall_
 from warrener_services.scheduler.handlers.worker_failures import detect_silent_workers
 from warrener_services.scheduler.lifecycle.admission import recheck_waiting
 from warrener_services.scheduler.lifecycle.sites import poll_lost_sites
-from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.tick.tick import Tick
 
 T = TypeVar("T")
@@ -65,12 +64,12 @@ def poll_database(tick: Tick) -> None:
     run_periodic_checks(tick)
     detect_silent_workers(tick)
     recheck_waiting(tick)
-    limit = _PAGE_SIZE + len(state.quarantined_rows)  # Read extra rows, so that quarantined rows cannot fill the page.
+    limit = _PAGE_SIZE + len(state.quarantine)  # Read extra rows, so that quarantined rows cannot fill the page.
     accepted = tick.tx.runs.list_accepted(state.epochs, limit)
     _expand_accepted(tick, accepted, limit)
     pending = tick.tx.commands.list_pending(state.epochs, limit)
     in_progress: set[RunId] = set()  # Runs with an incomplete command. Their later commands must wait.
-    chunked = {run for run, expansion in state.expansions.items() if expansion.command is not None}
+    chunked = {run for run, expansion in state.runs.expansions.items() if expansion.command is not None}
     for command in _iter_unquarantined(
         tick,
         _iter_runnable_commands(tick, _with_quiet_intents(tick, pending, limit)),
@@ -87,7 +86,7 @@ def poll_database(tick: Tick) -> None:
         else:
             in_progress.add(command.run)
             tick.runs.crash_points.append("scheduler.command-started")
-    due_limit = _DUE_BATCH_SIZE + len(state.quarantined_rows)
+    due_limit = _DUE_BATCH_SIZE + len(state.quarantine)
     due = tick.tx.tasks.list_due(state.epochs, tick.now, due_limit)
     _handle_due(tick, due, due_limit)
     recall_overbooked(tick)
@@ -157,14 +156,14 @@ def _iter_valid_tasks(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
         tick, [row for row in due if row.state is TaskState.CANCELLING], lambda row: (*row.ref, "cancel")
     )
     others = [row for row in due if row.state is not TaskState.CANCELLING]
-    yield from _iter_unquarantined(tick, filter_valid_tasks(tick.state, others, tick.now), lambda row: row.ref)
+    yield from _iter_unquarantined(tick, tick.state.filter_valid_tasks(others, tick.now), lambda row: row.ref)
 
 
 def _iter_runnable_commands(tick: Tick, pending: Sequence[RunCommand]) -> Iterator[RunCommand]:
     """Yield the commands that are not behind a quarantined command of the same run. Only a cancel may overtake one."""
     stuck: set[RunId] = set()
     for command in pending:
-        if tick.state.is_quarantined((command.run, command.id), tick.now):
+        if tick.state.quarantine.holds((command.run, command.id), tick.now):
             stuck.add(command.run)
         elif command.run not in stuck or command.action == "cancel":
             yield command
@@ -181,7 +180,7 @@ def age_priorities(tick: Tick) -> None:
 
 def retry_quarantined_rows(tick: Tick) -> None:
     """Reload the ready queues when a row quarantine has expired, because they were filled without that row."""
-    if tick.state.expire_row_quarantines(tick.now):
+    if tick.state.quarantine.remove_expired(tick.now):
         tick.state.maps.mark_all_pending()
         for ready_queue in tick.tx.tasks.list_ready_queues(tick.state.epochs):
             tick.state.ready_queues.edit_window(ready_queue).mark_stale()
@@ -194,32 +193,21 @@ def refill_windows(tick: Tick) -> None:
     if len(low) == _MAX_REFILLS_PER_TICK:
         state.schedule_poll(tick.now)
     for ready_queue in low:
-        window = state.ready_queues.edit_window(ready_queue.key)
+        window = ready_queue.window
         # Read extra rows, so that quarantined rows cannot fill the page.
-        limit = window.capacity + len(state.quarantined_rows)
+        limit = window.capacity + len(state.quarantine)
         shards = window.shards if window.shards is not None and len(window.shards) == 1 else state.epochs
         stored = tick.tx.tasks.list_ready(shards, ready_queue.key, limit)
         rows = [
-            _get_cached_row(tick, row)
-            for row in filter_valid_tasks(state, stored, tick.now)
-            if not state.is_quarantined(row.ref, tick.now)
+            row for row in state.filter_valid_tasks(stored, tick.now) if not state.quarantine.holds(row.ref, tick.now)
         ]
-        for evicted in window.refill(rows, max(1, limit - len(stored) + len(rows))):
-            state.ready.pop(evicted.ref, None)
-        state.ready.update((row.ref, row) for row in rows)
-
-
-def _get_cached_row(tick: Tick, loaded: TaskRow) -> TaskRow:
-    """Return the in-memory object of a ready task, updated with the priority level from the database."""
-    row = tick.state.ready.get(loaded.ref, loaded)
-    row.level = loaded.level
-    return row
+        state.ready_queues.refill(ready_queue.key, rows, max(1, limit - len(stored) + len(rows)))
 
 
 def _iter_unquarantined(tick: Tick, items: Iterable[T], name: Callable[[T], Hashable]) -> Iterator[T]:
     """Yield the rows that are not quarantined, and keep `tick.current_row` set to the row being processed."""
     for item in items:
-        if not tick.state.is_quarantined(name(item), tick.now):
+        if not tick.state.quarantine.holds(name(item), tick.now):
             tick.current_row = name(item)
             yield item
     tick.current_row = None

@@ -28,7 +28,6 @@ from warrener_services.scheduler.lifecycle.loops import continue_if_requested, r
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.revision import insert_generated_tasks
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
-from warrener_services.scheduler.state.crashes import is_isolated_retry
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
     get_expected_s,
@@ -49,8 +48,8 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
         if not tick.owns(get_run_shard(report.run)):
             foreign.append(report)
             continue
-        row = tick.state.in_flight.get(report.task)
-        if row is None or row.attempt != report.attempt or not verify_attempt_token(tick, row, message.worker, report):
+        row = tick.state.attempts.get(report.task, report.attempt)
+        if row is None or not verify_attempt_token(tick, row, message.worker, report):
             unmatched.append(report)
         elif not row.templated and not row.policy.generates_tasks:
             _accept(tick, message, row, report)
@@ -76,14 +75,14 @@ def _postpone(tick: Tick, message: ReportBatch, row: TaskRow, report: AttemptRep
 
     If the scheduler stops first, the report is lost. The worker then resends it, or the attempt is repeated.
     """
-    tick.state.postponed_reports.setdefault(report.ref, (message, report))
+    tick.state.attempts.postponed_reports.setdefault(report.ref, (message, report))
     until = tick.now + tick.config.get_lease(row)
-    tick.state.leases[row.ref] = max(until, tick.state.leases.get(row.ref, until))
+    tick.state.attempts.leases[row.ref] = max(until, tick.state.attempts.leases.get(row.ref, until))
 
 
 def apply_postponed_reports(tick: Tick) -> None:
     """Handle the reports that earlier ticks postponed, oldest first."""
-    postponed, tick.state.postponed_reports = tick.state.postponed_reports, {}
+    postponed, tick.state.attempts.postponed_reports = tick.state.attempts.postponed_reports, {}
     for message, report in postponed.values():
         handle_reports(tick, message.model_copy(update={"reports": [report]}))
 
@@ -95,7 +94,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
     if report.usage is not None or report.progress is not None:
         save_usage(tick, row, report)
     seconds = min(report.seconds, 1e9)
-    tick.state.queue_loads[row.task_queue].record_completion(seconds)
+    tick.state.attempts.queue_loads[row.task_queue].record_completion(seconds)
     # A long direct call is claimed only after it has started.
     started_at = min(row.started_at or tick.now, tick.now - timedelta(seconds=seconds))
     if row.started_at and row.dispatched_at:
@@ -127,7 +126,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         requeue(tick, row, report.message)
         return
     if report.cause is FailureCause.POISON:
-        if is_isolated_retry(tick.state, row) and row.state in LEASED_STATES:
+        if tick.state.crashes.is_isolated_retry(row) and row.state in LEASED_STATES:
             fail_as_poison(tick, row, report.message)
             return
         # The attempt did not crash any worker, so this is an ordinary failure.
@@ -239,7 +238,7 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
     """
     rows = tick.tx.tasks.load([report.task for report in reports])
     for report in reports:
-        row = tick.get_changed(report.task) or tick.state.in_flight.get(report.task) or rows.get(report.task)
+        row = tick.get_changed(report.task) or tick.state.attempts.in_flight.get(report.task) or rows.get(report.task)
         duplicate = row is not None and _was_applied(row, report)
         before_restore = was_granted(tick.config.keys.previous_claim_keys, report, message.worker, message.instance_id)
         granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.instance_id)
@@ -267,7 +266,11 @@ def _is_task_quarantined(tick: Tick, report: AttemptReport, row: TaskRow | None)
     """Return whether the reported attempt is in flight in a quarantined row."""
     if row is None:
         return report.task in tick.tx.tasks.unreadable
-    return report.task not in tick.state.in_flight and row.attempt == report.attempt and row.state in IN_FLIGHT_STATES
+    return (
+        report.task not in tick.state.attempts.in_flight
+        and row.attempt == report.attempt
+        and row.state in IN_FLIGHT_STATES
+    )
 
 
 def dismiss_reports(tick: Tick, message: ReportBatch) -> None:
@@ -317,10 +320,10 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
 
 def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
     """Save a running attempt's progress and emit an event, if the progress has changed."""
-    known = tick.state.progress.get(row.ref)
+    known = tick.state.attempts.progress.get(row.ref)
     if known is not None and (known.fraction, known.message) == (reported.fraction, reported.message):
         return
-    tick.state.progress[row.ref] = current = _to_known_progress(tick, reported)
+    tick.state.attempts.progress[row.ref] = current = _to_known_progress(tick, reported)
     tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
     tick.outbox.add_event_field(row, "progress", _serialize_progress(current))
     tick.outbox.add_task_event(row)
@@ -329,7 +332,9 @@ def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
 def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     """Save the resource usage and final progress of a finished attempt."""
     last_known = (
-        tick.state.progress.get(row.ref) if report.progress is None else _to_known_progress(tick, report.progress)
+        tick.state.attempts.progress.get(row.ref)
+        if report.progress is None
+        else _to_known_progress(tick, report.progress)
     )
     used = None if report.usage is None else report.usage.model_dump_json(exclude_defaults=True)
     progress = None if last_known is None else _serialize_progress(last_known.model_copy(update={"ends_at": None}))
@@ -355,7 +360,7 @@ def _serialize_progress(progress: ProgressSnapshot) -> str:
 
 def handle_logs(tick: Tick, message: LogBatch) -> None:
     """Save the log chunks that have a valid token, even if the attempt has finished or is in another shard."""
-    known = tick.state.in_flight
+    known = tick.state.attempts.in_flight
     uncached = [chunk.task for chunk in message.chunks if chunk.task not in known]
     rows = tick.tx.tasks.load(list(dict.fromkeys(uncached))) if uncached else {}
     for chunk in message.chunks:

@@ -182,7 +182,7 @@ def _accept_run(
 def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
     """Expand a run that is stored as `accepted`. `text` is its definition, or None if that is too large to inline."""
     run = tick.runs.get_current(loaded)
-    if run.state != RunState.ACCEPTED or run.id in tick.state.expansions:
+    if run.state != RunState.ACCEPTED or run.id in tick.state.runs.expansions:
         return  # The run was cancelled in this tick, or it is already being planned in the background.
     if run.expires_at is not None and run.expires_at <= tick.now and not run.tasks:
         cancel_waiting_run(tick, run, format_expiry_reason(run.expires_at))
@@ -194,7 +194,7 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
     if run.previous_state is not None:
         return  # The run is a queued restart, which its command will perform.
     if run.paused_at is not None:
-        tick.state.paused.add(run.id)
+        tick.state.runs.paused.add(run.id)
     if text is None or run.tasks or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
         tick.runs.expand_in_chunks(run)
         return

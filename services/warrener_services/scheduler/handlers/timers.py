@@ -44,7 +44,7 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
     row = tick.get_current(loaded)
     if row.due_at is None or row.due_at > tick.now:
         return
-    if row.run in tick.state.paused and tick.runs.read_many({row.run})[row.run].state in FINAL_RUN_STATES:
+    if row.run in tick.state.runs.paused and tick.runs.read_many({row.run})[row.run].state in FINAL_RUN_STATES:
         tick.mark_dirty(row)
         row.due_at = tick.now + _RECHECK_DELAY  # The run is being reopened in chunks.
         return
@@ -142,16 +142,16 @@ def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
 def recall_overbooked(tick: Tick) -> None:
     """Requeue the dispatches that are waiting for a specific worker whose slots other tasks have taken first."""
     state = tick.state
-    if state.recalled_at is not None and tick.now - state.recalled_at < _RECALL_AFTER:
+    if state.attempts.recalled_at is not None and tick.now - state.attempts.recalled_at < _RECALL_AFTER:
         return
-    state.recalled_at, peer_usage = tick.now, state.peers.get_used_slots(tick.now)
+    state.attempts.recalled_at, peer_usage = tick.now, state.peers.get_used_slots(tick.now)
     full = {
         name
-        for name, used in state.used_slots.items()
+        for name, used in state.attempts.used_slots.items()
         if (worker := state.fleet.get(name)) is not None and used + peer_usage.get(name, 0) > worker.slots
     }
     waiting = (
-        [row for row in state.in_flight.values() if row.state is TaskState.DISPATCHED and row.worker in full]
+        [row for row in state.attempts.in_flight.values() if row.state is TaskState.DISPATCHED and row.worker in full]
         if full
         else []
     )
@@ -221,7 +221,7 @@ def _handle_due_cancelling(tick: Tick, row: TaskRow) -> None:
 
 def _persist_extended_lease(tick: Tick, row: TaskRow) -> bool:
     """Write a lease that heartbeats have extended in memory to the task's row, and return whether there was one."""
-    lease = tick.state.leases.get(row.ref)
+    lease = tick.state.attempts.leases.get(row.ref)
     if lease is None or lease <= tick.now:
         return False
     tick.mark_dirty(row)

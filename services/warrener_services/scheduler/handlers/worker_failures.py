@@ -38,8 +38,6 @@ from warrener.core.ids import AttemptRef, InstanceId, TaskRef, WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import parse_site_name
 from warrener.core.task_states import LEASED_STATES, TaskState, Transition
-from warrener.db.base import Transaction
-from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
@@ -80,10 +78,11 @@ def record_worker_crash(tick: Tick, row: TaskRow) -> bool:
     assert row.instance_id is not None
     held_tasks = _get_instance_attempts(tick, row)
     count_worker_crash(tick, row.worker, row.instance_id, held_tasks)
-    crashes = _add_crash(tick, row, row.worker, row.instance_id)
-    if len({entry.instance_id for entry in crashes}) < POISON_CRASH_COUNT or _has_other_suspects(tick, row, held_tasks):
+    _add_crash(tick, row, row.worker, row.instance_id)
+    crashes = tick.state.crashes.count_instances(row.ref)
+    if crashes < POISON_CRASH_COUNT or _has_other_suspects(tick, row, held_tasks):
         return False
-    if len({entry.instance_id for entry in crashes}) < MAX_CRASHES_WITHOUT_ISOLATION and _can_isolate(tick, row):
+    if crashes < MAX_CRASHES_WITHOUT_ISOLATION and _can_isolate(tick, row):
         return False
     fail_as_poison(tick, row)
     return True
@@ -91,7 +90,7 @@ def record_worker_crash(tick: Tick, row: TaskRow) -> bool:
 
 def fail_as_poison(tick: Tick, row: TaskRow, proof: str = "") -> None:
     """Fail a task because it has crashed several worker instances."""
-    crashes = tick.state.worker_crashes.get(row.ref, ())
+    crashes = tick.state.crashes.by_task.get(row.ref, ())
     names = ", ".join(dict.fromkeys(entry.worker for entry in crashes))
     message = (
         f"workers crashed {len(crashes)} times while running this task ({names}); it will not be retried automatically"
@@ -111,7 +110,7 @@ def record_silence(tick: Tick, ref: AttemptRef) -> None:
     """
     row = tick.state.find(ref.task)
     if row is not None and 0 < ref.attempt <= row.attempt:
-        tick.state.silences[ref.task].add(ref.attempt)
+        tick.state.crashes.silences[ref.task].add(ref.attempt)
 
 
 def _can_isolate(tick: Tick, row: TaskRow) -> bool:
@@ -127,37 +126,14 @@ def record_direct_crash(
 
     Repeated reports of the same crash count once. Later attempts of the call must be claimed.
     """
-    if all(crash.instance_id != instance_id for crash in tick.state.worker_crashes.get(row.ref, ())):
+    if all(crash.instance_id != instance_id for crash in tick.state.crashes.by_task.get(row.ref, ())):
         _add_crash(tick, row, worker, instance_id)
         count_worker_crash(tick, worker, instance_id, held_tasks)
 
 
-def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: InstanceId) -> list[WorkerCrashRow]:
+def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: InstanceId) -> None:
     crash = WorkerCrashRow(row.run, row.n, row.attempt, row.shard, worker, instance_id, tick.now)
-    crashes = tick.state.worker_crashes.setdefault(row.ref, [])
-    crashes.append(crash)
-    tick.state.crashed_instances.add(crash.instance_id)
-    tick.changes.workers.crashes.append(crash)
-    return crashes
-
-
-def clear_instance_crashes(tick: Tick, instance_id: InstanceId) -> None:
-    """Delete the crashes recorded for a worker instance that has sent another heartbeat."""
-    state = tick.state
-    state.crashed_instances.discard(instance_id)
-    affected = [
-        ref
-        for ref, crashes in state.worker_crashes.items()
-        if any(entry.instance_id == instance_id for entry in crashes)
-    ]
-    for ref in affected:
-        remaining = [entry for entry in state.worker_crashes[ref] if entry.instance_id != instance_id]
-        if remaining:
-            state.worker_crashes[ref] = remaining
-        else:
-            del state.worker_crashes[ref]
-    if affected:
-        tick.changes.workers.revived.append(instance_id)
+    tick.state.crashes.record(crash, tick.changes.workers)
 
 
 def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
@@ -165,12 +141,8 @@ def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
     assert row.instance_id is not None
     held_tasks = tick.attempts_of_dead_workers.get(row.instance_id)
     if held_tasks is None:  # Computed once per tick, because an instance may have held thousands of attempts.
-        held = {other.ref for other in tick.state.in_flight.values() if other.instance_id == row.instance_id}
-        died = {
-            ref
-            for ref, task_crashes in tick.state.worker_crashes.items()
-            if any(entry.instance_id == row.instance_id for entry in task_crashes)
-        }
+        held = {other.ref for other in tick.state.attempts.in_flight.values() if other.instance_id == row.instance_id}
+        died = tick.state.crashes.list_tasks(row.instance_id)
         held_tasks = tick.attempts_of_dead_workers[row.instance_id] = held | died
     return held_tasks
 
@@ -187,12 +159,14 @@ def _get_silent_host_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
         if other.host == worker.host and other.name != worker.name and other.last_heartbeat_at <= since
     }
     return {
-        other.ref for other in tick.state.in_flight.values() if other.state in LEASED_STATES and other.worker in silent
+        other.ref
+        for other in tick.state.attempts.in_flight.values()
+        if other.state in LEASED_STATES and other.worker in silent
     }
 
 
 def _has_other_suspects(tick: Tick, row: TaskRow, held_tasks: set[TaskRef]) -> bool:
-    other_crashes = (tick.state.worker_crashes.get(ref, ()) for ref in held_tasks if ref != row.ref)
+    other_crashes = (tick.state.crashes.by_task.get(ref, ()) for ref in held_tasks if ref != row.ref)
     return any(
         sum(entry.instance_id != row.instance_id for entry in crashes) >= SUSPECT_CRASH_COUNT
         for crashes in other_crashes
@@ -203,26 +177,21 @@ _MAX_HEARTBEAT_INTERVAL = timedelta(seconds=10)
 """The maximum time between two heartbeats of a worker."""
 _MAX_UNREACHABLE_PER_POLL = 500
 """The maximum number of attempts marked as unreachable in one poll. More would delay submissions."""
-_MAX_LOST_ALERTS = 1_000
-
-
-def load_alerted_lost_workers(tx: Transaction) -> set[str]:
-    """Return the workers that have an open `WORKER_LOST` alert."""
-    alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.WORKER_LOST], limit=_MAX_LOST_ALERTS))
-    return {row.alert.subject for row in alerts if row.resolved_at is None}
 
 
 def detect_silent_workers(tick: Tick) -> None:
     """Raise alerts for workers that have gone silent, and resolve the alerts of those that are back."""
     state, fleet = tick.state, tick.state.fleet
-    for name in [name for name in state.lost_workers if fleet.is_alive(name, tick.now)]:
-        state.lost_workers.remove(name)
+    for name in [name for name in state.fleet.alerted_lost if fleet.is_alive(name, tick.now)]:
+        state.fleet.alerted_lost.remove(name)
         tick.alert(Alert(AlertKind.WORKER_LOST, name, f"Worker {name} is back.", resolved=True))
     if not state.peers.is_broker_healthy(tick.now, HEARTBEAT_OVERDUE_AFTER):
         return
-    silent = {name for name in state.used_slots if _is_silent(tick, name)}
+    silent = {name for name in state.attempts.used_slots if _is_silent(tick, name)}
     _mark_unreachable(tick, silent)
-    newly_silent = (silent | {worker.name for worker in fleet if _is_silent(tick, worker.name)}) - state.lost_workers
+    newly_silent = (
+        silent | {worker.name for worker in fleet if _is_silent(tick, worker.name)}
+    ) - state.fleet.alerted_lost
     for name in sorted(newly_silent - fleet.list_lost() if newly_silent else newly_silent):
         _alert_worker_lost(tick, name)
 
@@ -242,7 +211,9 @@ def _mark_unreachable(tick: Tick, silent: set[str]) -> None:
     """Mark the attempts of silent workers as unreachable. The worker's next heartbeat makes them running again."""
     if not silent:
         return
-    held = (row for row in tick.state.in_flight.values() if row.state is TaskState.RUNNING and row.worker in silent)
+    held = (
+        row for row in tick.state.attempts.in_flight.values() if row.state is TaskState.RUNNING and row.worker in silent
+    )
     batch = list(islice(held, _MAX_UNREACHABLE_PER_POLL))
     for row in batch:
         tick.transition(row, Transition.LOSE_CONTACT)
@@ -262,7 +233,7 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
         return
     if worker is not None and tick.state.fleet.is_returning(worker, tick.now):
         return
-    tick.state.lost_workers.add(name)
+    tick.state.fleet.alerted_lost.add(name)
     where = f" on {host}" if host else ""
     jobs_survive = worker is not None and worker.jobs_outlive_worker
     lost_connection = "the broker, or from its jobs" if jobs_survive else "the broker"

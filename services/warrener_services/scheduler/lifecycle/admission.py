@@ -30,7 +30,7 @@ import json
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -54,7 +54,6 @@ from warrener.workflow.planning.submission import (
 from warrener.workflow.spec.schedule import try_load_schedule
 from warrener.workflow.spec.triggers import find_data_references
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
-from warrener_services.scheduler.state.limits import refresh_limits
 from warrener_services.scheduler.tick.tick import Tick
 
 SUPERSEDED = "superseded"
@@ -62,7 +61,6 @@ _MAX_READ_PER_KEY = 1_100
 """The maximum number of runs read for one concurrency key. It exceeds the largest allowed `concurrency.max`."""
 _PAGE_SIZE = 100
 """The number of waiting runs checked at a time, both per origin and per periodic check."""
-_RECHECK_INTERVAL = timedelta(seconds=1)
 _MAX_HOLDERS_CHECKED, _MAX_INNER_RUNS, _MAX_WAITS = 10, 50, 200
 """Limits on the search for active runs that are waiting for a queued run."""
 
@@ -84,7 +82,7 @@ def check_admission(tick: Tick, run: RunRow) -> str | None:
 def check_quota(tick: Tick, owner: str) -> str | None:
     """Return why an owner may not have another unfinished run, or count one more run and return None."""
     max_queued = tick.state.scheduling.policy.get_quota(owner).max_queued
-    return tick.state.open_runs.try_admit(tick.tx, owner, 1, max_queued, tick.now)
+    return tick.state.runs.quotas.try_admit(tick.tx, owner, 1, max_queued, tick.now)
 
 
 def is_admitted(tick: Tick, run: RunRow) -> bool:
@@ -132,13 +130,9 @@ def recheck_waiting(tick: Tick) -> None:
     a queued one.
     """
     state = tick.state
-    if state.recheck_after is None or (state.rechecked_at and abs(tick.now - state.rechecked_at) < _RECHECK_INTERVAL):
-        return
-    page = tick.tx.runs.list_queued(state.epochs, state.recheck_after, _PAGE_SIZE)
-    state.rechecked_at = tick.now
-    state.recheck_after = page[-1].id if len(page) == _PAGE_SIZE else "" if page or state.recheck_after else None
+    page = state.runs.read_next_waiting(tick.tx, state.epochs, _PAGE_SIZE, tick.now)
     for run in map(tick.runs.get_current, page):
-        if run.blocked and run.state not in FINAL_RUN_STATES and not state.is_quarantined(run.id, tick.now):
+        if run.blocked and run.state not in FINAL_RUN_STATES and not state.quarantine.holds(run.id, tick.now):
             tick.current_row = run.id
             _run_admission_checks(tick, run)
     tick.current_row = None
@@ -167,9 +161,7 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
             is_deferred or (command.id < before and command.action in REOPENING_ACTIONS)
         ):
             tick.changes.commands.done.append(command.id)
-            tick.state.quarantined_rows.pop(
-                (run.id, command.id), None
-            )  # SQLite may reuse this ID for the next command.
+            tick.state.quarantine.remove((run.id, command.id))  # SQLite may reuse this ID for the next command.
             problem = "the run was cancelled while it waited to restart"
             tick.changes.commands.audit_entries.append(
                 AuditEntry(run.id, command.action, tick.now, command.actor, command.reason, command.detail, problem)
@@ -246,7 +238,7 @@ def _block(tick: Tick, run: RunRow) -> None:
         run.blocked, run.queue_priority = True, get_queue_priority(tick, run)
         tick.runs.mark_dirty(run)
         if _may_be_awaited(run):
-            tick.state.recheck_after = tick.state.recheck_after or ""
+            tick.state.runs.request_recheck()
 
 
 def _choose_admitted(
@@ -530,5 +522,5 @@ def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
     uses = definition.limits
     if not uses or not check_limit_uses(uses, tick.state.limits.maximums):
         return []
-    refresh_limits(tick.tx, tick.state.limits)
+    tick.state.limits.refresh(tick.tx)
     return check_limit_uses(uses, load_limit_maximums(tick.tx.limits))

@@ -56,8 +56,8 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     # A held task (`on_lost: hold`) no longer has a lease, so its worker gets a short time to confirm.
     due_at = row.due_at if row.due_at is not None and not direct else tick.now + CANCEL_CONFIRM_TIMEOUT
     if row.instance_id is None:
-        tick.state.leases.pop(row.ref, None)
-    is_damaged = row.ref not in tick.state.in_flight
+        tick.state.attempts.leases.pop(row.ref, None)
+    is_damaged = row.ref not in tick.state.attempts.in_flight
     tick.transition(row, Transition.CANCEL, due_at=due_at, message=reason)
     if is_damaged:
         # Keep the corrupt row out of memory, where rows are used without validation. Its timer finishes the task.

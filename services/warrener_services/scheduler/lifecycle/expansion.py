@@ -43,11 +43,9 @@ from warrener.workflow.targets_config import (
 from warrener_services.scheduler.state.run_times import (
     DEFAULT_DURATION_S,
     MAX_TASKS_PER_WORKFLOW,
-    CriticalPaths,
-    RunTimeHistory,
+    get_planned_duration_s,
 )
 from warrener_services.scheduler.state.runs import PlanChunk, RejectedPlan
-from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
 LARGE_RUN_TASKS = 5_000
@@ -122,7 +120,9 @@ def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
     plan = apply_targets(apply_task_classes(plan, inputs.scheduling), inputs.targets)
     needs = [task.needs for task in plan.tasks]
     followers = build_successor_lists(needs)
-    paths_s = compute_upward_ranks(needs, [_get_expected_s(task, inputs.means_s) for task in plan.tasks])
+    paths_s = compute_upward_ranks(
+        needs, [get_planned_duration_s(task, inputs.means_s.get(task.name)) for task in plan.tasks]
+    )
     missing = [n for n in _iter_reverse_topological(needs, followers) if n not in inputs.existing]
     # Write `finally` tasks first, because they must exist when all other tasks have finished. Write tasks that generate
     # tasks, and their upstream tasks, last, because the run must be complete before it can be extended.
@@ -169,14 +169,6 @@ def _iter_reverse_topological(needs: Sequence[Sequence[int]], followers: Sequenc
             remaining[upstream] -= 1
             if not remaining[upstream]:
                 free.append(upstream)
-
-
-def _get_expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
-    return (
-        means_s.get(task.name, DEFAULT_DURATION_S)
-        if task.policy.expected_duration_s is None
-        else task.policy.expected_duration_s
-    )
 
 
 def build_task_row(
@@ -230,52 +222,6 @@ def _plan_or_reject(inputs: ExpansionInput) -> Iterable[PlanChunk | RejectedPlan
         yield RejectedPlan(str(error))
 
 
-_MAX_CACHED_PLANS = 256
-
-
-_MAX_CACHED_TASKS = 2_000
-
-
-def get_longest_paths(tick: Tick, plan: RunPlan) -> Sequence[float]:
-    """Return, for each task, the expected number of seconds from its start to the end of the run."""
-    state = tick.state
-    cached = state.paths.get(plan.digest)
-    if cached is not None and cached.version in (None, state.history.get_version(plan.name)):
-        return cached.seconds
-    uses_history = any(task.policy.expected_duration_s is None for task in plan.tasks)
-    if uses_history and not state.history.is_loaded(plan.name):
-        state.history.load(plan.name, tick.tx.run_times.get_means(plan.name, MAX_TASKS_PER_WORKFLOW))
-    seconds = compute_upward_ranks([task.needs for task in plan.tasks], _list_expected_s(plan, state.history))
-    _cache_paths(state, plan, CriticalPaths(state.history.get_version(plan.name) if uses_history else None, seconds))
-    return seconds
-
-
-def preload_run_times(tick: Tick, workflows: Iterable[str]) -> None:
-    """Load the run time history of several workflows in one query, instead of one query per workflow later."""
-    history = tick.state.history
-    if unread := {name for name in workflows if not history.is_loaded(name)}:
-        for name, means_s in sorted(tick.tx.run_times.get_means_by_workflow(unread, MAX_TASKS_PER_WORKFLOW).items()):
-            history.load(name, means_s)
-
-
-def _list_expected_s(plan: RunPlan, history: RunTimeHistory) -> list[float]:
-    found = (
-        history.get_expected_s(plan.name, task.name)
-        if task.policy.expected_duration_s is None
-        else task.policy.expected_duration_s
-        for task in plan.tasks
-    )
-    return [DEFAULT_DURATION_S if seconds is None else seconds for seconds in found]
-
-
-def _cache_paths(state: SchedulerState, plan: RunPlan, paths: CriticalPaths) -> None:
-    state.paths.pop(plan.digest, None)
-    if len(plan.tasks) <= _MAX_CACHED_TASKS:
-        state.paths[plan.digest] = paths
-    if len(state.paths) > _MAX_CACHED_PLANS:
-        del state.paths[next(iter(state.paths))]
-
-
 def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
     """Create a run's tasks. Tasks without dependencies become ready immediately."""
     run.tasks = run.unfinished = len(plan.tasks)
@@ -284,7 +230,7 @@ def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
     needs = [(run.id, need, task.n, task.conditions.get(need)) for task in plan.tasks for need in task.needs]
     for _, upstream, _, _ in needs:
         fanout[upstream] += 1
-    paths_s, latest_deadline = get_longest_paths(tick, plan), get_parent_deadline(tick, run)
+    paths_s, latest_deadline = tick.state.history.get_critical_paths(tick.tx, plan), get_parent_deadline(tick, run)
     rows = [
         build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, latest_deadline=latest_deadline)
         for task in plan.tasks

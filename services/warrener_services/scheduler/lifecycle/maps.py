@@ -55,7 +55,6 @@ from warrener_services.scheduler.lifecycle.child_runs import start_child_run
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.map_readers import collect_lines, start_reader
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
-from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -448,7 +447,7 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str)
 def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | None:
     """Load the data shared by a map's items, or return None if the map is waiting, finished or quarantined."""
     stored = tick.tx.tasks.load([active_map.row.ref]).values()
-    task = next(map(tick.get_current, filter_valid_tasks(tick.state, list(stored), tick.now)), None)
+    task = next(map(tick.get_current, tick.state.filter_valid_tasks(list(stored), tick.now)), None)
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
         return None
     unresolved_spec = parse_unresolved_spec(task)

@@ -32,7 +32,7 @@ def release_throttled_tasks(tick: Tick, start_task: Callable[[Tick, TaskRow], No
 
 
 def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], None]) -> None:
-    throttle = tick.state.throttles.get(run)
+    throttle = tick.state.runs.throttles.get(run)
     tick.state.maps.mark_all_pending(run)
     if throttle is None or tick.get_run_capacity(run) < 1:
         return
@@ -41,7 +41,7 @@ def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], N
             return
         del throttle.borrowers[inner]
         _release_run(tick, inner, start_task)
-    if run in tick.state.paused:
+    if run in tick.state.runs.paused:
         return
     for row in map(
         tick.get_current, (*tick.tx.tasks.list_held(run, _BATCH_SIZE, throttle.full_groups), *tick.held[run])
@@ -79,8 +79,8 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
         _emit_pause_event(tick, run)
         _forward_to_children(tick, run, "pause")
     read = partial(tick.tx.tasks.list_ready_by_run, run.id, _BATCH_SIZE)
-    stored, is_complete = tick.state.run_cursors.read_next(run.id, _BATCH_SIZE, read)
-    known = [row for row in tick.state.ready.values() if row.run == run.id]
+    stored, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
+    known = [row for row in tick.state.ready_queues.rows.values() if row.run == run.id]
     for row in {row.ref: row for row in (*known, *map(tick.get_current, stored))}.values():
         if row.state is TaskState.READY:
             tick.transition(row, Transition.HOLD, due_at=None)
@@ -102,9 +102,9 @@ def release_held_tasks(tick: Tick, run: RunRow) -> bool:
     """Release a batch of a run's held tasks unless it is paused, and return whether no more can be released."""
     if run.paused_at is not None:
         return True
-    throttle = tick.state.throttles.get(run.id)
+    throttle = tick.state.runs.throttles.get(run.id)
     read = partial(tick.tx.tasks.list_held, run.id, _BATCH_SIZE, [] if throttle is None else throttle.full_groups)
-    found, is_complete = tick.state.run_cursors.read_next(run.id, _BATCH_SIZE, read)
+    found, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
     stored = [*map(tick.get_current, found)]
     # Include tasks that a pause held earlier in this tick.
     rows = {row.ref: row for row in (*stored, *tick.list_changed_in_run(run.id))}
@@ -143,7 +143,7 @@ def start_pause(tick: Tick, run: RunRow) -> None:
     """Mark a run as paused, without holding the tasks that are already ready."""
     run.paused_at = tick.now
     tick.runs.mark_dirty(run)
-    tick.state.paused.add(run.id)
+    tick.state.runs.paused.add(run.id)
 
 
 def end_pause(tick: Tick, run: RunRow) -> None:
@@ -152,5 +152,5 @@ def end_pause(tick: Tick, run: RunRow) -> None:
         tick.runs.ended.append(run)  # The finished run held its admission slots while it was being reopened.
     run.paused_at = None
     tick.runs.mark_dirty(run)
-    tick.state.paused.discard(run.id)
+    tick.state.runs.paused.discard(run.id)
     tick.state.maps.mark_all_pending(run.id)

@@ -14,7 +14,6 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key
 from warrener.scheduling.ordering import Urgency, combine_urgencies, get_aged_level, inherit_urgency
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
-from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -33,7 +32,7 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
     ]
     ancestors = [ancestor.id for ancestor in list_run_ancestry(tick, run.id)]
     inherited = tick.tx.events.inherited_urgencies.get([*ancestors, *(format_task_key(row.ref) for row in stored)])
-    for row in map(tick.get_current, filter_valid_tasks(tick.state, stored, tick.now)):
+    for row in map(tick.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
         urgencies = [
             Urgency(*inherited[name][1:]) for name in (*ancestors, format_task_key(row.ref)) if name in inherited
         ]

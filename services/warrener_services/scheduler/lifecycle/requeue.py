@@ -82,9 +82,9 @@ def requeue_lost_dispatches(tick: Tick) -> None:
     lost = tick.state.lost_queues
     if not lost:
         return
-    for ref, attempt in lost.take(tick.state.in_flight.values(), tick.now, MAX_RECALLS_PER_TICK):
-        row = tick.state.in_flight.get(ref)
-        if row is not None and row.attempt == attempt and row.state is TaskState.DISPATCHED:
+    for ref, attempt in lost.take(tick.state.attempts.in_flight.values(), tick.now, MAX_RECALLS_PER_TICK):
+        row = tick.state.attempts.get(ref, attempt)
+        if row is not None and row.state is TaskState.DISPATCHED:
             tick.current_row = ref
             requeue(tick, row)
     tick.current_row = None

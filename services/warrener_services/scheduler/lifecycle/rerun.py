@@ -404,7 +404,7 @@ def reopen_tasks(
 def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
     """Mark the tasks that reopened tasks had generated for `remove_outdated_tasks`, and return their names."""
     adders = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
-    is_in_parts = run.id in tick.state.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
+    is_in_parts = run.id in tick.state.runs.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
     text = tick.runs.get_definition(run.digest) if adders and not is_in_parts else None
     added = {} if text is None else group_generated_tasks(json.loads(text))
     if adders := adders & added.keys():
@@ -465,12 +465,12 @@ def reopen_run(tick: Tick, run: RunRow) -> None:
     """Move a finished run back to the running state."""
     tick.runs.transition(run, RunTransition.REOPEN)
     if run.site is not None:
-        tick.state.sites[run.id] = run.site
+        tick.state.runs.sites[run.id] = run.site
 
 
 def _reactivate_run(tick: Tick, run: RunRow) -> None:
     """Make a finished or halted run active again."""
-    tick.state.affinity_anchors.pop(run.id, None)
+    tick.state.runs.affinity_anchors.pop(run.id, None)
     if run.state in FINAL_RUN_STATES:
         # The count may still include a corrupt task that could not be recognised as a `finally` task.
         run.final_task_count = None

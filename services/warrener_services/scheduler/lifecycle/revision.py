@@ -40,7 +40,6 @@ from warrener_services.scheduler.lifecycle.admission import deployment_problems,
 from warrener_services.scheduler.lifecycle.expansion import (
     LARGE_RUN_TASKS,
     build_task_row,
-    get_longest_paths,
     get_parent_deadline,
 )
 from warrener_services.scheduler.lifecycle.maps import close_map, discard_items, get_map_row, save_items
@@ -355,7 +354,9 @@ def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str
     for task in new.tasks:
         if task.name not in numbers:
             numbers[task.name], next_number = next_number, next_number + 1
-    paths_s = dict(zip((task.name for task in new.tasks), get_longest_paths(tick, new), strict=True))
+    paths_s = dict(
+        zip((task.name for task in new.tasks), tick.state.history.get_critical_paths(tick.tx, new), strict=True)
+    )
     before, after = ({task.name: task for task in plan.renumber(numbers).tasks} for plan in (old, new))
     changed = frozenset(
         name for name, task in after.items() if name not in before or has_plan_changed(before[name], task)
@@ -387,7 +388,7 @@ def _adopt_revision(tick: Tick, run: RunRow, revision: RunRevision) -> None:
     run.digest, run.params, run.priority, run.groups = new.digest, new.params, new.priority, new.groups
     run.revised = True
     tick.runs.mark_dirty(run)
-    tick.state.throttles.pop(run.id, None)
+    tick.state.runs.throttles.pop(run.id, None)
     tick.state.maps.invalidate_templates(run.id)
 
 

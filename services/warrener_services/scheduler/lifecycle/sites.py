@@ -28,7 +28,6 @@ from warrener.db.rows.commands import NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import RunSite
-from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.state.workers.site_directories import build_stable_location
 from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 from warrener_services.scheduler.tick.tick import Tick
@@ -41,14 +40,14 @@ _IDLE_POLL_INTERVAL = timedelta(seconds=10)
 
 def poll_lost_sites(tick: Tick) -> None:
     """Check the next few runs whose site is lost, at most once a second."""
-    state, monitor, lost_after = tick.state, tick.state.site_monitor, tick.config.site_lost_after
-    if not state.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
+    state, monitor, lost_after = tick.state, tick.state.fleet.site_monitor, tick.config.site_lost_after
+    if not state.runs.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
         return
-    lost = monitor.find_silent(state.sites.values(), state.fleet, tick.now, lost_after)
+    lost = monitor.find_silent(state.runs.sites.values(), state.fleet, tick.now, lost_after)
     if not lost or not state.peers.is_broker_healthy(tick.now, lost_after):
         monitor.runs_to_check.clear()
     elif not monitor.runs_to_check:
-        monitor.runs_to_check.extend(run for run, location in state.sites.items() if location in lost)
+        monitor.runs_to_check.extend(run for run, location in state.runs.sites.items() if location in lost)
         monitor.failing.clear()
     _check_next_runs(tick, lost)
     monitor.next_check_at = tick.now + (timedelta(seconds=1) if monitor.runs_to_check else _IDLE_POLL_INTERVAL)
@@ -56,17 +55,21 @@ def poll_lost_sites(tick: Tick) -> None:
 
 def _check_next_runs(tick: Tick, lost: set[str]) -> None:
     state, tasks = tick.state, 0
-    for _ in range(min(RUNS_PER_POLL, len(state.site_monitor.runs_to_check))):
+    for _ in range(min(RUNS_PER_POLL, len(state.fleet.site_monitor.runs_to_check))):
         if tick.is_full or tasks >= _TASKS_PER_POLL:
             break
-        name = tick.current_row = state.site_monitor.runs_to_check.popleft()
-        if state.sites.get(name) not in lost or name in state.paused or state.is_quarantined(name, tick.now):
+        name = tick.current_row = state.fleet.site_monitor.runs_to_check.popleft()
+        if (
+            state.runs.sites.get(name) not in lost
+            or name in state.runs.paused
+            or state.quarantine.holds(name, tick.now)
+        ):
             continue
         run = tick.runs.read_many({name})[name]
         tasks += run.tasks
         # Check the run again after this tick's changes to it are committed.
         if tick.list_changed_in_run(name) or _fail_blocked_tasks(tick, run):
-            state.site_monitor.runs_to_check.append(name)
+            state.fleet.site_monitor.runs_to_check.append(name)
     tick.current_row = None
 
 
@@ -77,11 +80,11 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
     """
     ready = map(
         tick.get_current,
-        filter_valid_tasks(tick.state, tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
+        tick.state.filter_valid_tasks(tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
     )
     # An autoscaled pool may start its first worker only when a task is ready, so the task itself must also have waited
     # for the full timeout.
-    cutoff = tick.now if run.id in tick.state.site_monitor.failing else tick.now - tick.config.site_lost_after
+    cutoff = tick.now if run.id in tick.state.fleet.site_monitor.failing else tick.now - tick.config.site_lost_after
     blocked = (row for row in ready if uses_run_directory(row) and row.ready_at is not None and row.ready_at <= cutoff)
     failing = [row for row in blocked if row.policy.on_site_lost == "fail"]
     for row in failing:
@@ -91,7 +94,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
         )
         tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=message)
     if failing:
-        tick.state.site_monitor.failing.add(run.id)
+        tick.state.fleet.site_monitor.failing.add(run.id)
     return bool(failing)
 
 
@@ -100,23 +103,23 @@ def unpin_lost_runs(tick: Tick) -> None:
 
     A run stays pinned if an in-flight or succeeded task has files there.
     """
-    lost = tick.runs_with_lost_attempts & tick.state.sites.keys()
+    lost = tick.runs_with_lost_attempts & tick.state.runs.sites.keys()
     if not lost:
         return
-    pinned = {row.run for row in tick.state.in_flight.values() if row.run in lost and uses_run_directory(row)}
+    pinned = {row.run for row in tick.state.attempts.in_flight.values() if row.run in lost and uses_run_directory(row)}
     pinned |= {row.run for row in tick.finished if row.state is TaskState.SUCCEEDED and uses_run_directory(row)}
     pinned |= tick.tx.tasks.filter_runs_with_success(lost - pinned, SITE_BOUND_KINDS)
     for run_id in sorted(lost - pinned):
         run = tick.runs.get_for_update(run_id)
         if run is not None:
             run.site = None
-            del tick.state.sites[run_id]
+            del tick.state.runs.sites[run_id]
             request_rekey(tick, run_id)
 
 
 def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
     """Unpin a run from its site if no worker is available there and no in-flight or succeeded task has files there."""
-    location = tick.state.sites.get(run.id)
+    location = tick.state.runs.sites.get(run.id)
     if location is None or any(
         uses_run_directory(row) and row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) for row in rows
     ):
@@ -128,7 +131,7 @@ def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None
         for worker in tick.state.fleet.list_available(task_queue, tick.now)
     ):
         run.site = None
-        del tick.state.sites[run.id]
+        del tick.state.runs.sites[run.id]
         request_rekey(tick, run.id)
 
 
@@ -139,7 +142,7 @@ def uses_run_directory(row: TaskRow) -> bool:
 
 def get_required_location(tick: Tick, row: TaskRow) -> str | None:
     """Return the location where a task must run, or None if it can run anywhere."""
-    location = tick.state.sites.get(row.run)
+    location = tick.state.runs.sites.get(row.run)
     if location is None:
         return row.site or None
     location = tick.state.fleet.site_directories.resolve_location(location)
@@ -163,7 +166,7 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
 
 def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
     """Return an error if a workflow revision has moved a task away from the site of its run's directory."""
-    site = parse_site_name(tick.state.sites.get(row.run)) if row.site else ""
+    site = parse_site_name(tick.state.runs.sites.get(row.run)) if row.site else ""
     if site in ("", row.site) or row.policy.run_site != row.site:
         return None
     return f"its run's directory is at site {site}, and cannot move to site {row.site}; submit a new run instead"
@@ -171,7 +174,11 @@ def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
 
 def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
     """Pin a run to a location when the first task that uses the run's directory is claimed."""
-    if row.run in tick.state.sites or not uses_run_directory(row) or (run := tick.runs.get_for_update(row.run)) is None:
+    if (
+        row.run in tick.state.runs.sites
+        or not uses_run_directory(row)
+        or (run := tick.runs.get_for_update(row.run)) is None
+    ):
         return
     if named := row.policy.run_site:
         location = (
@@ -187,7 +194,7 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
         )
         eligible = _list_serving_locations(tick, task_queues)
         location = eligible[0] if eligible and location not in eligible else location
-    run.site = tick.state.sites[row.run] = sys.intern(location)  # Many runs share a few location names.
+    run.site = tick.state.runs.sites[row.run] = sys.intern(location)  # Many runs share a few location names.
 
 
 def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> list[str]:
@@ -206,7 +213,7 @@ def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | 
 
     Two site names that refer to the same directory count as one site.
     """
-    bound = tick.state.sites.get(row.run)
+    bound = tick.state.runs.sites.get(row.run)
     if bound is None or bound == location or not row.policy.allows_cross_site:
         return None
     run_dir, worker_dir = map(tick.state.fleet.site_directories.get_directory_suffix, (bound, location))
@@ -230,7 +237,7 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Recompute the scheduling keys of one batch of a run's ready tasks, and queue a command for the next batch."""
     first = int(command.detail or 0)
     stored = tick.tx.tasks.list_ready_by_run(run.id, _REKEY_BATCH_SIZE, range(first, first + _REKEY_BATCH_SIZE))
-    for row in map(tick.get_current, filter_valid_tasks(tick.state, stored, tick.now)):
+    for row in map(tick.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
         if (
             row.state is TaskState.READY
             and (scheduling_key := compute_initial_key(tick.state, row)) != row.scheduling_key

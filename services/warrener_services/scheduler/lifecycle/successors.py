@@ -337,7 +337,7 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
     if row.kind != TaskKind.WORKFLOW:
         tick.make_ready(row, Transition.NEEDS_MET)
         return
-    if row.run in tick.state.paused or tick.get_throttle_capacity(row) < 1:
+    if row.run in tick.state.runs.paused or tick.get_throttle_capacity(row) < 1:
         tick.mark_dirty(row)
         row.due_at = None
         tick.held[row.run].append(row)

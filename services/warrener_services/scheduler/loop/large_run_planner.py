@@ -16,7 +16,6 @@ from warrener.core.ids import RunId
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningRunner
 from warrener_services.scheduler.state.runs import ChunkedExpansion
-from warrener_services.scheduler.state.validation import quarantine_row
 from warrener_services.scheduler.tick.alerts import build_run_quarantined_alert
 
 log = structlog.get_logger(__name__)
@@ -44,7 +43,7 @@ class LargeRunPlanner:
         """Plan the requested runs until cancelled."""
         while True:
             run = await self._requests.get()
-            expansion = self._engine.state.expansions.get(run)
+            expansion = self._engine.state.runs.expansions.get(run)
             if expansion is not None:
                 await self._plan_run(run, expansion)
 
@@ -62,12 +61,12 @@ class LargeRunPlanner:
                     self._on_chunk()
         except PlanningAbortedError as error:
             name = run if expansion.command is None else (run, expansion.command.id)
-            quarantine_row(state, name, str(error), self._clock.now(), build_run_quarantined_alert(run, str(error)))
+            state.quarantine_row(name, str(error), self._clock.now(), build_run_quarantined_alert(run, str(error)))
             has_chunks = False
         if has_chunks:
             await self._wait_for_capacity(run, expansion, 0)
-        elif state.expansions.get(run) is expansion:
-            del state.expansions[run]
+        elif state.runs.expansions.get(run) is expansion:
+            del state.runs.expansions[run]
 
     async def _wait_for_capacity(self, run: RunId, expansion: ChunkedExpansion, max_chunks: int) -> bool:
         """Wait until fewer than `max_chunks` chunks are buffered.
@@ -75,7 +74,7 @@ class LargeRunPlanner:
         Returns:
             False if the ticks no longer take chunks of this expansion, for example because the state was reloaded.
         """
-        while is_wanted := self._engine.state.expansions.get(run) is expansion:
+        while is_wanted := self._engine.state.runs.expansions.get(run) is expansion:
             if len(expansion.chunks) < max_chunks:
                 break
             # Poll, because ticks may run in another thread, which cannot set an asyncio event.

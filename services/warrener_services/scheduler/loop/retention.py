@@ -37,7 +37,7 @@ from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.scheduling.retries import MAX_DURATION
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.state.scheduler_state import DIGEST_CACHE_TTL
+from warrener_services.scheduler.state.runs import DIGEST_CACHE_TTL
 
 log = structlog.get_logger(__name__)
 

@@ -29,7 +29,7 @@ from warrener.core.errors import FencedError
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.shards import SchedulerRow, ShardRow
 from warrener.scheduling.fleet.rendezvous import get_assigned_shards
-from warrener_services.scheduler.dispatch.limits import inherit_allocations
+from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
 
 K = TypeVar("K", bound=Hashable)
 

@@ -31,7 +31,6 @@ from warrener.workflow.spec.schedule import render_schedule_params
 from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
 from warrener_services.scheduler.lifecycle.admission import OriginSlots, check_quota
-from warrener_services.scheduler.lifecycle.expansion import preload_run_times
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
 MAX_PER_SCHEDULE = 100
@@ -170,7 +169,7 @@ class OccurrenceBatch:
         """
         assert deployed.digest is not None
         if self._unread:
-            preload_run_times(self.tick, self._unread.values())
+            self.tick.state.history.preload(self.tick.tx, self._unread.values())
             self._definitions, self._unread = self.tick.tx.runs.get_short_definitions(self._unread), {}
         if deployed.digest not in self._definitions:
             text = self.tick.runs.get_definition(deployed.digest)

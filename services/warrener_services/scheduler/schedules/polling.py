@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from itertools import chain, zip_longest
 from operator import attrgetter
 
@@ -22,10 +22,10 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleRow, get_schedule_shard
 from warrener.workflow.spec.schedule import load_schedule
 from warrener_services.scheduler.handlers.commands import handle_command
-from warrener_services.scheduler.handlers.polling import POLL_INTERVAL
 from warrener_services.scheduler.handlers.submissions import format_expiry_reason
 from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, advance_backfill, close_removed_schedule
 from warrener_services.scheduler.schedules.occurrences import OccurrenceBatch
+from warrener_services.scheduler.state.schedules import LOOKAHEAD
 from warrener_services.scheduler.tick.tick import Tick
 
 _SCHEDULE_BATCH_SIZE = 500
@@ -85,8 +85,8 @@ def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
 
 def _evaluate_schedule(batch: OccurrenceBatch, row: ScheduleRow, backfills: Sequence[BackfillRow]) -> None:
     tick, moments = batch.tick, []
-    if tick.state.is_quarantined(tick.current_row, tick.now):
-        row.due_at = tick.state.quarantined_rows[tick.current_row]
+    if tick.state.quarantine.holds(tick.current_row, tick.now):
+        row.due_at = tick.state.quarantine.get_end(tick.current_row)
         return
     batch.slots.admit_waiting(row)
     if row.deployed.rule is None:
@@ -103,10 +103,10 @@ _RUN_TIMER_BATCH_SIZE = 500
 
 def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
     """Unblock runs that have reached `not_before`, cancel expired runs, and return the next timer before `horizon`."""
-    limit = _RUN_TIMER_BATCH_SIZE + len(tick.state.quarantined_rows)
+    limit = _RUN_TIMER_BATCH_SIZE + len(tick.state.quarantine)
     upcoming = tick.tx.runs.list_timers(tick.state.epochs, horizon, limit)
     due = sorted(
-        {run for moment, run in upcoming if moment <= tick.now and not tick.state.is_quarantined(run, tick.now)},
+        {run for moment, run in upcoming if moment <= tick.now and not tick.state.quarantine.holds(run, tick.now)},
         key=get_creation_key,
     )
     tick.runs.fetch({*due})
@@ -143,26 +143,13 @@ def _cancel_expired_run(tick: Tick, run: RunRow, reason: str) -> None:
         tick.state.schedule_poll(tick.now)
 
 
-_MIN_POLL_INTERVAL = timedelta(seconds=0.25)
-"""The minimum time between two polls, unless there is a backlog.
-
-A higher value means fewer ticks when there are many schedules, but later starts.
-"""
-
-
 def run_due_schedules(tick: Tick) -> bool:
     """Poll for due schedules and run timers if it is time to, and return whether the poll ran."""
-    state, now = tick.state, tick.now
-    if not state.epochs or (
-        state.next_schedule_poll_at is not None and now < state.next_schedule_poll_at <= now + POLL_INTERVAL
-    ):
+    if not tick.state.epochs or not tick.state.schedules.is_due(tick.now):
         return False
-    horizon = now + 2 * POLL_INTERVAL
+    horizon = tick.now + LOOKAHEAD
     first = min(filter(None, (process_run_timers(tick, horizon), process_due_schedules(tick, horizon), horizon)))
-    state.is_schedule_due = first < horizon
-    state.next_schedule_poll_at = (
-        now if first <= now else min(max(first, now + _MIN_POLL_INTERVAL), now + POLL_INTERVAL)
-    )
+    tick.state.schedules.record_poll(first, tick.now)
     return True
 
 
@@ -174,9 +161,5 @@ def request_schedule_refreshes(tick: Tick) -> None:
         tick.changes.schedules.refreshes = [
             (get_schedule_shard(name, tick.config.shards), name) for name in sorted(names)
         ]
-        state.next_schedule_poll_at, state.is_schedule_due = (
-            min(state.next_schedule_poll_at or tick.now, tick.now + _MIN_POLL_INTERVAL),
-            True,
-        )
-    if state.is_schedule_due:
-        state.schedule_poll(state.next_schedule_poll_at)
+        state.schedules.request_poll(tick.now)
+    state.schedule_poll(state.schedules.wake_at)

@@ -2,17 +2,33 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Hashable
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from warrener.core.ids import TaskRef
+from warrener.core.clock import MAX_CLOCK_SKEW
+from warrener.core.ids import AttemptRef, RunId, TaskRef
+from warrener.core.task_queues import TaskQueue
+from warrener.core.task_states import LEASED_STATES, TaskState
+from warrener.db.rows.diagnostics import StaleReportRow
+from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.messages.reports import AttemptReport, ReportBatch
+from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.credit import smooth_rate
 from warrener.scheduling.ordering import QueueTimeAssigner
 from warrener.scheduling.placement.capacity import Vacancy
+from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
+from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.run_times import ExpectedEndTracker
+
+MAX_STALE_REPORTS = 20
+"""The maximum number of stale reports stored per task."""
+_MIN_DISPATCH_EXTENSION = timedelta(seconds=5)
+"""The minimum time that a dispatch stays valid after a state reload, so that queued reports are handled first."""
+_MAX_COUNTED_TASKS = 2_000
+_RATE_UPDATE_INTERVAL = timedelta(milliseconds=10)
 
 
 class WorkerReservation(NamedTuple):
@@ -59,3 +75,127 @@ class TaskQueueLoad:
         self.mean_s += (seconds - self.mean_s) * 0.05
         self.finished += 1
         self.typical_s += (seconds - self.typical_s) * max(0.05, 1 / self.finished)
+
+
+@dataclass(slots=True)
+class Attempts:
+    """The in-flight attempts, and the slots and resources that they use.
+
+    `queue_loads`, `used_slots`, `resources` and `affinity_tasks` are totals over `in_flight`, which only `add` and
+    `remove` change. A row must therefore be removed before its state, worker, slots or scheduling key change, and added
+    again afterwards. An unreachable attempt keeps its resources but not its slots, until its worker is back.
+    """
+
+    in_flight: dict[TaskRef, TaskRow] = field(default_factory=dict)
+    queue_loads: dict[TaskQueue, TaskQueueLoad] = field(default_factory=lambda: defaultdict(TaskQueueLoad))
+    used_slots: dict[str, int] = field(default_factory=lambda: defaultdict(int))
+    """The slots of each worker that are claimed or assigned by a dispatch."""
+    resources: dict[str, ResourceVector] = field(default_factory=dict)
+    """The CPUs, memory and GPUs that jobs use, by worker."""
+    affinity_tasks: dict[RunId, dict[TaskRef, TaskRow]] = field(default_factory=dict)
+    """The in-flight tasks that have `spread` or `together`, by run."""
+    leases: dict[TaskRef, datetime] = field(default_factory=dict)
+    """Lease expiry times that were extended beyond the `due_at` in the database."""
+    progress: dict[TaskRef, ProgressSnapshot] = field(default_factory=dict)
+    """The latest progress of the attempts that report any."""
+    postponed_reports: dict[AttemptRef, tuple[ReportBatch, AttemptReport]] = field(default_factory=dict)
+    """The reports that the CPU budget has postponed, each with its message. No receipt was sent for them yet."""
+    recalled_at: datetime | None = None
+    """The time of the last check for overbooked workers."""
+    rates_updated_at: datetime | None = None
+    _stale_report_counts: Counter[TaskRef] = field(default_factory=Counter)
+
+    def load(self, rows: Iterable[TaskRow], previous: Attempts, config: SchedulerConfig, now: datetime) -> None:
+        """Add the stored attempts, each with a fresh lease or dispatch timeout.
+
+        Workers may have had no reply for a while, and their reports may still be in the broker queue. `previous` holds
+        the attempts from before the reload, so that repeated reloads restart a dispatch timeout only once.
+        """
+        for row in rows:
+            self.add(row)
+            if row.state in LEASED_STATES or (row.state is TaskState.CANCELLING and row.instance_id is not None):
+                self.leases[row.ref] = config.get_lease_expiry(row, now)
+            elif row.state is not TaskState.DISPATCHED:
+                continue
+            elif previous.get(row.ref, row.attempt) is not None and row.ref in previous.leases:
+                self.leases[row.ref] = max(previous.leases[row.ref], now + _MIN_DISPATCH_EXTENSION)
+            else:
+                self.leases[row.ref] = config.get_dispatch_due_time(now, is_shared=row.worker is None)
+
+    def clamp_due_times(self, config: SchedulerConfig, now: datetime) -> list[TaskChange]:
+        """Cap the due times that a scheduler with a fast clock has set too far ahead, and return the changes."""
+        changes = []
+        for row in self.in_flight.values():
+            latest = self.leases.get(row.ref, now + config.dispatch_timeout)
+            if row.due_at is not None and row.due_at > latest + MAX_CLOCK_SKEW:
+                row.due_at = latest
+                changes.append(TaskChange(row, row.state, row.attempt))
+        return changes
+
+    def get(self, task: TaskRef, attempt: int) -> TaskRow | None:
+        """Return a task's row if the attempt with this number is in flight."""
+        row = self.in_flight.get(task)
+        return row if row is not None and row.attempt == attempt else None
+
+    def add(self, row: TaskRow) -> None:
+        """Add an in-flight task, and count the capacity that it uses."""
+        self.in_flight[row.ref] = row
+        self._count(row, 1)
+        if row.scheduling_key.run:
+            self.affinity_tasks.setdefault(row.run, {})[row.ref] = row
+
+    def remove(self, row: TaskRow) -> bool:
+        """Undo `add`, and return whether the task was in flight. Its lease and progress remain until `end`."""
+        if self.in_flight.pop(row.ref, None) is None:
+            return False
+        self._count(row, -1)
+        if (affinity_tasks := self.affinity_tasks.get(row.run)) is not None:
+            affinity_tasks.pop(row.ref, None)
+            if not affinity_tasks:
+                del self.affinity_tasks[row.run]
+        return True
+
+    def end(self, task: TaskRef) -> None:
+        """Drop the lease and progress of a task that is no longer in flight."""
+        self.leases.pop(task, None)
+        if self.progress:
+            self.progress.pop(task, None)
+
+    def cap_stale_reports(self, reports: Iterable[StaleReportRow]) -> list[StaleReportRow]:
+        """Return the stale reports to store. The first few of each task are enough for diagnosis."""
+        found: list[StaleReportRow] = []
+        for report in reports:
+            ref = TaskRef(report.run, report.n)
+            self._stale_report_counts[ref] += 1
+            if self._stale_report_counts[ref] <= MAX_STALE_REPORTS:
+                found.append(report)
+        if len(self._stale_report_counts) > _MAX_COUNTED_TASKS:
+            self._stale_report_counts.clear()
+        return found
+
+    def update_rates(self, now: datetime) -> None:
+        """Update the completion rate of every task queue, at most every ten milliseconds."""
+        if self.rates_updated_at is None:
+            self.rates_updated_at = now
+        elapsed = now - self.rates_updated_at
+        if elapsed >= _RATE_UPDATE_INTERVAL:
+            for load in self.queue_loads.values():
+                load.update_rate(elapsed.total_seconds())
+            self.rates_updated_at = now
+
+    def _count(self, row: TaskRow, sign: int) -> None:
+        key, worker = row.scheduling_key, row.worker
+        if worker is not None and any(key.need[1:]):
+            taken = self.resources.pop(worker, NO_RESOURCES).minus(key.need._replace(slots=0), -sign)
+            if any(taken):
+                self.resources[worker] = taken
+        if row.state is TaskState.UNREACHABLE:
+            return
+        load, slots = self.queue_loads[key.task_queue], sign * row.slots
+        load.in_flight += slots
+        if key.task_class:
+            load.classes[key.task_class] += slots
+        if worker is not None:
+            self.used_slots[worker] += slots
+            if not self.used_slots[worker]:
+                del self.used_slots[worker]

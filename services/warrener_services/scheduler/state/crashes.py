@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Collection
+from dataclasses import dataclass, field
+
+from warrener.core.ids import InstanceId, TaskRef
 from warrener.core.kinds import TaskKind
+from warrener.db.base import Transaction
+from warrener.db.changes import WorkerChanges
+from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
-from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 POISON_CRASH_COUNT = 3
 """The number of worker crashes after which a task is poison."""
@@ -15,28 +22,69 @@ ISOLATE_AFTER_SILENCES = 5
 """The number of attempts with silent workers after which a function call runs in its own process."""
 
 
-def needs_isolation(state: SchedulerState, row: TaskRow) -> bool:
-    """Return whether a function call must run in its own process, because workers crashed or went silent with it."""
-    crashes, silences = state.worker_crashes, state.silences
-    if row.kind != TaskKind.CALL or not (crashes or silences):
-        return False
-    return len(silences.get(row.ref, ())) >= ISOLATE_AFTER_SILENCES or is_isolated_retry(state, row)
+@dataclass(slots=True)
+class Crashes:
+    """The evidence against each unfinished task. Crashes are stored in the database, but silences are not."""
 
+    by_task: dict[TaskRef, list[WorkerCrashRow]] = field(default_factory=dict)
+    """The worker crashes that each task is suspected of causing. No list is empty."""
+    instances: set[InstanceId] = field(default_factory=set)
+    """The worker instances with recorded crashes, including crashes that have since been deleted."""
+    silences: dict[TaskRef, set[int]] = field(default_factory=lambda: defaultdict(set))
+    """The numbers of each task's attempts whose workers went silent or reported too late."""
 
-def is_isolated_retry(state: SchedulerState, row: TaskRow) -> bool:
-    """Return whether a function call has crashed so many workers that an isolated retry decides if it is poison."""
-    return (
-        row.kind == TaskKind.CALL
-        and len({entry.instance_id for entry in state.worker_crashes.get(row.ref, ())}) >= POISON_CRASH_COUNT
-    )
+    def load(self, tx: Transaction, shards: Collection[int]) -> None:
+        """Load the crashes of the tasks in these shards."""
+        for crash in tx.host_restrictions.list_worker_crashes(shards):
+            self._add(crash)
 
+    def record(self, crash: WorkerCrashRow, changes: WorkerChanges) -> None:
+        """Record and save a new crash."""
+        self._add(crash)
+        changes.crashes.append(crash)
 
-def list_suspect_hosts(state: SchedulerState) -> set[str]:
-    """Return the hosts that have an in-flight task that is suspected of crashing workers."""
-    found = set()
-    for ref, crashes in state.worker_crashes.items():
-        row = state.in_flight.get(ref)
-        if row is not None and row.worker is not None and len(crashes) >= SUSPECT_CRASH_COUNT:
-            worker = state.fleet.get(row.worker)
-            found.add(worker.host if worker else row.worker)
-    return found
+    def revive(self, instance_id: InstanceId, changes: WorkerChanges) -> None:
+        """Delete the crashes of a worker instance that has sent another heartbeat, if it has any."""
+        if instance_id not in self.instances:
+            return
+        self.instances.remove(instance_id)
+        affected = self.list_tasks(instance_id)
+        for ref in affected:
+            self.by_task[ref] = [crash for crash in self.by_task[ref] if crash.instance_id != instance_id]
+            if not self.by_task[ref]:
+                del self.by_task[ref]
+        if affected:
+            changes.revived.append(instance_id)
+
+    def forget(self, task: TaskRef) -> None:
+        """Drop the evidence against a task that has finished."""
+        self.by_task.pop(task, None)
+        self.silences.pop(task, None)
+
+    def list_tasks(self, instance_id: InstanceId) -> set[TaskRef]:
+        """Return the tasks that a worker instance held when it crashed."""
+        return {
+            ref for ref, crashes in self.by_task.items() if any(crash.instance_id == instance_id for crash in crashes)
+        }
+
+    def count_instances(self, task: TaskRef) -> int:
+        """Return how many different worker instances crashed while they held a task."""
+        return len({crash.instance_id for crash in self.by_task.get(task, ())})
+
+    def is_suspect(self, task: TaskRef) -> bool:
+        """Return whether a task was involved in so many crashes that it must not share a host with another suspect."""
+        return len(self.by_task.get(task, ())) >= SUSPECT_CRASH_COUNT
+
+    def needs_isolation(self, row: TaskRow) -> bool:
+        """Return whether a function call must run in its own process, because its workers crashed or went silent."""
+        if row.kind != TaskKind.CALL or not (self.by_task or self.silences):
+            return False
+        return len(self.silences.get(row.ref, ())) >= ISOLATE_AFTER_SILENCES or self.is_isolated_retry(row)
+
+    def is_isolated_retry(self, row: TaskRow) -> bool:
+        """Return whether a function call has crashed so many workers that an isolated retry decides if it is poison."""
+        return row.kind == TaskKind.CALL and self.count_instances(row.ref) >= POISON_CRASH_COUNT
+
+    def _add(self, crash: WorkerCrashRow) -> None:
+        self.by_task.setdefault(crash.task, []).append(crash)
+        self.instances.add(crash.instance_id)

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
 from warrener.core.ids import AttemptRef
-from warrener.events.journal import EventFilter
+from warrener.core.timezones import SECOND
+from warrener.db.base import Transaction
+from warrener.events.journal import MAX_SUBSCRIPTIONS, EventFilter, parse_event_filter
 from warrener.scheduling.circuits import Circuit
+from warrener_services.scheduler.state.attempts import Attempts
+
+_MAX_CIRCUITS = 10_000
 
 
 @dataclass(slots=True)
@@ -31,3 +37,22 @@ class EventState:
     """Whether the database may hold unprocessed wakeups."""
     is_signalled: bool = False
     """Whether another service has signalled that there is work for the event processor."""
+
+    def refresh(self, tx: Transaction, attempts: Attempts, now: datetime) -> None:
+        """Reload the circuits and subscriptions if they are more than a second old."""
+        if self.read_at is not None and self.read_at <= now < self.read_at + SECOND:
+            return
+        self.read_at, self.has_wakeups, subscriptions = now, True, []
+        # Load the `external:` and `target:` circuits, and skip the `host:` circuits that sort between them. Sensors
+        # can create any number of those.
+        external_circuits = tx.events.circuits.find(_MAX_CIRCUITS, after="h", backwards=True)
+        self.circuits = {
+            entry.name: entry for entry in (*external_circuits, *tx.events.circuits.find(_MAX_CIRCUITS, after="t"))
+        }
+        for entry in tx.events.subscriptions.find(MAX_SUBSCRIPTIONS):
+            with suppress(ValueError, TypeError, AttributeError):  # A corrupt subscription must not stop the scheduler.
+                subscriptions.append((entry.name, entry.project, parse_event_filter(entry.rule)))
+        self.subscriptions = subscriptions
+        for ref in [*self.probing_attempts]:
+            if attempts.get(ref.task, ref.attempt) is None:
+                del self.probing_attempts[ref]

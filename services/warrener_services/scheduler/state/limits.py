@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from heapq import nsmallest
@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from warrener.core.ids import TaskRef
 from warrener.db.base import Transaction
+from warrener.db.changes import LimitChanges
 from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, subtract_holds
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import (
@@ -92,6 +93,40 @@ class LimitAllocations:
     needs_rebalance: bool = False
     """Whether a rebalance is needed, because a larger allocation would let tasks start or a maximum has changed."""
 
+    def load(self, tx: Transaction, scheduler: str, shards: Collection[int], in_flight: Iterable[TaskRow]) -> None:
+        """Count what the tasks of these shards use, and set the scheduler's stored allocations to exactly that.
+
+        The usage of a shard that the scheduler has lost is released, unless that shard has no leader yet.
+        """
+        for row in in_flight:
+            self.count(row.limits, 1)
+        for limit in tx.limits.list_retained(shards):
+            self.retain(limit)
+        self.refresh(tx)
+        if self.maximums or self.used or tx.limits.get_scheduler_allocations(scheduler):
+            self._declare(tx, scheduler, shards)
+        self.is_declared = True
+
+    def _declare(self, tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
+        tx.limits.lock()
+        # Read again under the lock, because a rebalance for the previous state may have just committed.
+        previous = tx.limits.get_scheduler_allocations(scheduler)
+        sizes = {name: self.used[name] for name in previous.keys() | self.used.keys()}
+        if None in get_shard_leaders(tx, scheduler, shards).values():
+            sizes |= {name: max(sizes[name], allocation.size) for name, allocation in previous.items()}
+        tx.limits.save_allocations(
+            scheduler, {name: LimitAllocation(size, self.used[name]) for name, size in sizes.items()}
+        )
+        # Unused allocations get an entry too, so that the next rebalance releases them.
+        self.caps = {name: self.used[name] for name, size in sizes.items() if size}
+
+    def refresh(self, tx: Transaction) -> Sequence[LimitHoldRow]:
+        """Reload the configured limits from the database, and return the holds on them."""
+        rows, holds = tx.limits.list_all(), tx.limits.list_holds()
+        self.set_maximums(subtract_holds(rows, holds))
+        self.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
+        return holds
+
     def set_maximums(self, maximums: Mapping[str, int]) -> None:
         """Apply the configured maximums. A lower maximum takes effect immediately."""
         if maximums != self.maximums:
@@ -121,12 +156,22 @@ class LimitAllocations:
         self.retained.setdefault(TaskRef(limit.run, limit.n), {})[limit.name] = limit.units
         self._add_usage(limit.name, limit.units)
 
-    def release(self, holder: TaskRef) -> Iterable[str]:
-        """Release the limits that a task retains, and return their names."""
-        retained = self.retained.pop(holder, {})
-        for name, units in retained.items():
-            self._add_usage(name, -units)
-        return retained
+    def acquire(self, row: TaskRow, ready_queue: SchedulingKey, now: datetime, changes: LimitChanges) -> None:
+        """Spend the rate tokens of a task that is about to be dispatched, and acquire the limits that it retains."""
+        self.record_start(row, ready_queue, now)
+        for use in self.list_needed(row):
+            if use.keep != KEEP_FOR_ATTEMPT:
+                limit = RetainedLimitRow(row.run, row.n, use.name, use.units, row.shard, now)
+                self.retain(limit)
+                changes.retained.append(limit)
+
+    def release(self, finished: Iterable[TaskRow], changes: LimitChanges) -> None:
+        """Release the limits that finished tasks retain, unless the tasks have been reopened."""
+        for row in finished if self.retained else ():
+            if row.finished_at is not None:
+                for name, units in self.retained.pop(row.ref, {}).items():
+                    self._add_usage(name, -units)
+                    changes.released.append((row.run, row.n, name))
 
     def list_needed(self, row: TaskRow) -> Sequence[LimitUse]:
         """Return the limits that a task needs, except those that it already retains."""
@@ -289,9 +334,9 @@ class LimitAllocations:
             del self.used[name]
 
 
-def refresh_limits(tx: Transaction, limits: LimitAllocations) -> Sequence[LimitHoldRow]:
-    """Reload the configured limits from the database, and return the holds on them."""
-    rows, holds = tx.limits.list_all(), tx.limits.list_holds()
-    limits.set_maximums(subtract_holds(rows, holds))
-    limits.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
-    return holds
+def get_shard_leaders(tx: Transaction, scheduler: str, known: Collection[int]) -> dict[int, str | None]:
+    """Return the leader of each shard. A shard that names this scheduler but is not in `known` has no leader."""
+    return {
+        row.shard: None if row.leader == scheduler and row.shard not in known else row.leader
+        for row in tx.shards.list_all()
+    }

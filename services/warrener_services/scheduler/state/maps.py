@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
+from warrener.db.base import Transaction
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.maps import MapPolicy
@@ -50,6 +52,11 @@ class ActiveMaps:
 
     _known: dict[TaskRef, ActiveMap] = field(default_factory=dict)
     _waiting: dict[TaskRef, None] = field(default_factory=dict)
+
+    def load(self, tx: Transaction, shards: Collection[int]) -> None:
+        """Load the open maps of these shards. All of them are pending, because they may be able to advance."""
+        for row in tx.maps.list_open(shards):
+            self.add(ActiveMap(row))
 
     def get(self, ref: TaskRef) -> ActiveMap | None:
         return self._known.get(ref)

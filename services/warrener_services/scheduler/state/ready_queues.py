@@ -9,17 +9,23 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import chain, islice
 
 from warrener.core.ids import TaskRef
 from warrener.core.task_queues import TaskQueue
+from warrener.db.base import Transaction
+from warrener.db.changes import LimitChanges
+from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.limits import ShareUsageRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.workflow.scheduling_policy import FairShareSpec
+from warrener_services.scheduler.state.peers import PeerSchedulers
 from warrener_services.scheduler.state.priority_bands import (
     WINDOW_CAPACITY,
     FairShareClock,
@@ -46,6 +52,10 @@ _MIN_WINDOW_ROWS = 32
 """A new window gets an equal share of `_TOTAL_WINDOW_ROWS`, but at least `_MIN_WINDOW_ROWS`."""
 _MAX_DEMAND_QUEUES = 200
 """The maximum number of ready queues that are counted when a task queue's demand is computed."""
+_SOLO_SAVE_INTERVAL = timedelta(seconds=10)
+_COMMIT_MARGIN = timedelta(seconds=2)
+_DECAY_INTERVAL = timedelta(seconds=30)
+
 _REMATCH_BATCH_SIZE, _REMATCH_DELAY_PER_BAND = 100, timedelta(milliseconds=5)
 
 
@@ -62,12 +72,101 @@ class ReadyQueueGroup:
     keys: Counter[str] = field(default_factory=Counter)
 
 
+_EPSILON_S = 1e-3
+
+
+@dataclass(slots=True)
+class FairShareUsage:
+    """The fair-share usage known to one scheduler.
+
+    `in_flight` holds the share key and the estimated seconds of each attempt that was charged in advance.
+    """
+
+    groups: Mapping[TaskQueue, ReadyQueueGroup]
+    weights: Mapping[str, float] = field(default_factory=dict)
+    half_life_s: float = math.inf
+    in_flight: dict[TaskRef, tuple[str, float]] = field(default_factory=dict)
+    unsaved: dict[tuple[TaskQueue, str], float] = field(default_factory=lambda: defaultdict(float))
+    known: dict[tuple[TaskQueue, str, str], ShareUsageRow] = field(default_factory=dict)
+    saved_at: datetime | None = None
+    decayed_at: datetime | None = None
+
+    def charge_start(self, row: TaskRow, key: str, expected_s: float) -> None:
+        """Charge the expected run time of an attempt when it starts, up to one half-life."""
+        share_clock, seconds = (
+            self.groups[row.task_queue].share_clock,
+            max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S),
+        )
+        share_clock.start(key, seconds * row.slots, self.weights)
+        self.unsaved[row.task_queue, key] += seconds * row.slots
+        self.in_flight[row.ref] = key, seconds
+
+    def charge_end(self, row: TaskRow, duration: timedelta) -> None:
+        """Correct the charge for an attempt with its actual run time."""
+        key, charged_s = self.in_flight.pop(row.ref, ("", 0.0))
+        if not key:
+            return
+        self.groups[row.task_queue].share_clock.end(key, charged_s * row.slots)
+        if slot_s := (max(duration.total_seconds(), MIN_RUN_TIME_S) - charged_s) * row.slots:
+            # Refund no more than what is left of the charge after decay.
+            slot_s *= compute_decay(duration.total_seconds(), self.half_life_s) if slot_s < 0 else 1
+            self.unsaved[row.task_queue, key] += slot_s
+            self._charge(row.task_queue, key, slot_s)
+
+    def take_unsaved(self, scheduler: str, now: datetime) -> list[ShareUsageRow]:
+        """Return this scheduler's usage rows that have changed, and mark them as saved."""
+        rows = [
+            ShareUsageRow(
+                task_queue,
+                key,
+                scheduler,
+                max(0.0, slot_s + self._get_decayed_s((task_queue, key, scheduler), now)),
+                now,
+            )
+            for (task_queue, key), slot_s in sorted(self.unsaved.items())
+        ]
+        self.known.update((row[:3], row) for row in rows)
+        self.unsaved.clear()
+        return rows
+
+    def merge_peer_usage(self, rows: Iterable[ShareUsageRow]) -> None:
+        """Add the usage that other schedulers have recorded since their rows were last read."""
+        for row in rows:
+            if slot_s := row.slot_s - self._get_decayed_s(row[:3], row.at):
+                self._charge(row.task_queue, row.key, slot_s)
+            self.known[row[:3]] = row
+
+    def apply_decay(self, now: datetime) -> None:
+        """Apply exponential decay to all usage. The ready queues must then be sorted again."""
+        factor, self.decayed_at = compute_decay((now - (self.decayed_at or now)).total_seconds(), self.half_life_s), now
+        for group in self.groups.values():
+            group.share_clock.decay(factor, group.keys)
+        self.known = {key: row for key, row in self.known.items() if self._get_decayed_s(key, now) > _EPSILON_S}
+
+    def _get_decayed_s(self, key: tuple[TaskQueue, str, str], at: datetime) -> float:
+        row = self.known.get(key)
+        return 0.0 if row is None else row.slot_s * compute_decay((at - row.at).total_seconds(), self.half_life_s)
+
+    def _charge(self, task_queue: TaskQueue, key: str, slot_s: float) -> None:
+        self.groups[task_queue].share_clock.charge(key, slot_s, self.weights)
+        for band in self.groups[task_queue].bands.values() if slot_s < 0 else ():
+            band.reposition(key)
+
+
 class ReadyQueues:
-    """All ready queues of a scheduler. `shared_by` is `owner` or `project`, or empty if fair share is disabled."""
+    """All ready queues of a scheduler. `shared_by` is `owner` or `project`, or empty if fair share is disabled.
+
+    A ready task must be removed before its scheduling key or its sort key change, and added again afterwards.
+    """
 
     def __init__(self) -> None:
         self.groups: dict[TaskQueue, ReadyQueueGroup] = defaultdict(ReadyQueueGroup)
+        self.rows: dict[TaskRef, TaskRow] = {}
+        """The ready tasks that are in memory. The others are only in the database."""
         self.shared_by = ""
+        self.share_usage = FairShareUsage(self.groups)
+        self.partition_keys: frozenset[str] = frozenset()
+        """Which of `owner` and `project` currently get separate ready queues."""
         self._all: dict[SchedulingKey, ReadyQueue] = {}
         self._to_refill: dict[ReadyQueue, None] = {}
         self._blocked: dict[BlockCondition, dict[Hashable, PriorityBand]] = {}
@@ -79,6 +178,61 @@ class ReadyQueues:
 
     def get(self, key: SchedulingKey) -> ReadyQueue | None:
         return self._all.get(key)
+
+    def load(self, tx: Transaction, shards: Collection[int]) -> None:
+        """Create the ready queues that have tasks in these shards. Their windows are empty until they are refilled."""
+        for key in tx.tasks.list_ready_queues(shards):
+            self.edit_window(key, spilled=True)
+
+    def add(self, row: TaskRow) -> None:
+        """Add a ready task to its queue. If the window is full, the task or others stay only in the database."""
+        self.rows[row.ref] = row
+        for spilled in self.edit_window(row.scheduling_key).push(row):
+            self.rows.pop(spilled.ref, None)
+
+    def remove(self, row: TaskRow) -> None:
+        """Remove a ready task from its queue, if it is in memory."""
+        if self.rows.pop(row.ref, None) is not None:
+            self.edit_window(row.scheduling_key).discard(row.ref)
+
+    def refill(self, key: SchedulingKey, stored: Sequence[TaskRow], limit: int) -> None:
+        """Replace a window's contents with the result of a query for `limit` rows.
+
+        A task that is already in memory keeps its object, and takes only its aged priority level from the database.
+        """
+        for loaded in stored:
+            self.rows.setdefault(loaded.ref, loaded).level = loaded.level
+        for evicted in self.edit_window(key).refill([self.rows[loaded.ref] for loaded in stored], limit):
+            self.rows.pop(evicted.ref, None)
+
+    def set_shares(self, shares: FairShareSpec | None) -> None:
+        """Apply the fair-share settings of the scheduling policy."""
+        if shares is not None:
+            self.share_usage.weights, self.share_usage.half_life_s = shares.weights, shares.half_life.total_seconds()
+        if (by := "" if shares is None else shares.by) != self.shared_by:
+            self._resort(by)
+
+    def update_partition_keys(self, dedications: Iterable[str]) -> None:
+        """Give each owner or project its own ready queues if fair share or dedicated workers distinguish them."""
+        keys = {self.shared_by, *(dedication.partition("=")[0] for dedication in dedications)}
+        self.partition_keys = frozenset(keys & {"owner", "project"})
+
+    def sync_share_usage(self, tx: Transaction, peers: PeerSchedulers, now: datetime, changes: LimitChanges) -> None:
+        """Save this scheduler's fair-share usage, merge in that of the others, and let all usage decay.
+
+        A new scheduler treats the stored usage as its baseline, so all waiting owners start out equal.
+        """
+        usage = self.share_usage
+        if usage.saved_at is None:
+            usage.known = {row[:3]: row for row in tx.limits.list_share_usage()}
+            usage.saved_at = usage.decayed_at = now
+        if peers.others or now - usage.saved_at >= _SOLO_SAVE_INTERVAL:
+            since = usage.saved_at - _COMMIT_MARGIN
+            usage.merge_peer_usage(tx.limits.list_share_usage(since, exclude_scheduler=peers.name))
+            changes.share_usage, usage.saved_at = usage.take_unsaved(peers.name, now), now
+        if now - (usage.decayed_at or now) >= _DECAY_INTERVAL:
+            usage.apply_decay(now)
+            self._resort(self.shared_by)
 
     def edit_window(self, key: SchedulingKey, *, spilled: bool = False) -> ReadyWindow:
         """Return a ready queue's window for modification, and create the queue if necessary.
@@ -164,7 +318,7 @@ class ReadyQueues:
         )
         return islice(chain.from_iterable(bands), _MAX_DEMAND_QUEUES)
 
-    def resort(self, shared_by: str) -> None:
+    def _resort(self, shared_by: str) -> None:
         """Re-sort all ready queues after their share keys or fair-share tags have changed."""
         self.shared_by, self._blocked = shared_by, {}
         for group in self.groups.values():
@@ -246,82 +400,18 @@ def get_block_condition(ready_queue: ReadyQueue) -> str:
     return ready_queue.band.condition[0] if ready_queue.band is not None and ready_queue.band.condition else ""
 
 
-_EPSILON_S = 1e-3
-
-
 @dataclass(slots=True)
-class FairShareUsage:
-    """The fair-share usage known to one scheduler.
+class QueueAlerts:
+    """The state of the alerts about task queues, which `dispatch/periodic_checks.py` raises and resolves."""
 
-    `in_flight` holds the share key and the estimated seconds of each attempt that was charged in advance.
-    """
+    unmatched: set[str] = field(default_factory=set)
+    """The subjects of the open alerts about requirements that no worker meets."""
+    matched_at: datetime | None = None
+    broken_reserves: dict[TaskQueue, tuple[datetime, bool]] = field(default_factory=dict)
+    """For each violated reserve, when the violation began and whether an alert was raised."""
 
-    weights: Mapping[str, float] = field(default_factory=dict)
-    half_life_s: float = math.inf
-    in_flight: dict[TaskRef, tuple[str, float]] = field(default_factory=dict)
-    unsaved: dict[tuple[TaskQueue, str], float] = field(default_factory=lambda: defaultdict(float))
-    known: dict[tuple[TaskQueue, str, str], ShareUsageRow] = field(default_factory=dict)
-    saved_at: datetime | None = None
-    decayed_at: datetime | None = None
-
-    def charge_start(self, ready_queues: ReadyQueues, row: TaskRow, key: str, expected_s: float) -> None:
-        """Charge the expected run time of an attempt when it starts, up to one half-life."""
-        share_clock, seconds = (
-            ready_queues.groups[row.task_queue].share_clock,
-            max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S),
-        )
-        share_clock.start(key, seconds * row.slots, self.weights)
-        self.unsaved[row.task_queue, key] += seconds * row.slots
-        self.in_flight[row.ref] = key, seconds
-
-    def charge_end(self, ready_queues: ReadyQueues, row: TaskRow, duration: timedelta) -> None:
-        """Correct the charge for an attempt with its actual run time."""
-        key, charged_s = self.in_flight.pop(row.ref, ("", 0.0))
-        if not key:
-            return
-        ready_queues.groups[row.task_queue].share_clock.end(key, charged_s * row.slots)
-        if slot_s := (max(duration.total_seconds(), MIN_RUN_TIME_S) - charged_s) * row.slots:
-            # Refund no more than what is left of the charge after decay.
-            slot_s *= compute_decay(duration.total_seconds(), self.half_life_s) if slot_s < 0 else 1
-            self.unsaved[row.task_queue, key] += slot_s
-            self._charge(ready_queues, row.task_queue, key, slot_s)
-
-    def take_unsaved(self, scheduler: str, now: datetime) -> list[ShareUsageRow]:
-        """Return this scheduler's usage rows that have changed, and mark them as saved."""
-        rows = [
-            ShareUsageRow(
-                task_queue,
-                key,
-                scheduler,
-                max(0.0, slot_s + self._get_decayed_s((task_queue, key, scheduler), now)),
-                now,
-            )
-            for (task_queue, key), slot_s in sorted(self.unsaved.items())
-        ]
-        self.known.update((row[:3], row) for row in rows)
-        self.unsaved.clear()
-        return rows
-
-    def merge_peer_usage(self, ready_queues: ReadyQueues, rows: Iterable[ShareUsageRow]) -> None:
-        """Add the usage that other schedulers have recorded since their rows were last read."""
-        for row in rows:
-            if slot_s := row.slot_s - self._get_decayed_s(row[:3], row.at):
-                self._charge(ready_queues, row.task_queue, row.key, slot_s)
-            self.known[row[:3]] = row
-
-    def apply_decay(self, ready_queues: ReadyQueues, now: datetime) -> None:
-        """Apply exponential decay to all usage, and re-sort the ready queues."""
-        factor, self.decayed_at = compute_decay((now - (self.decayed_at or now)).total_seconds(), self.half_life_s), now
-        for group in ready_queues.groups.values():
-            group.share_clock.decay(factor, group.keys)
-        self.known = {key: row for key, row in self.known.items() if self._get_decayed_s(key, now) > _EPSILON_S}
-        ready_queues.resort(ready_queues.shared_by)
-
-    def _get_decayed_s(self, key: tuple[TaskQueue, str, str], at: datetime) -> float:
-        row = self.known.get(key)
-        return 0.0 if row is None else row.slot_s * compute_decay((at - row.at).total_seconds(), self.half_life_s)
-
-    def _charge(self, ready_queues: ReadyQueues, task_queue: TaskQueue, key: str, slot_s: float) -> None:
-        ready_queues.groups[task_queue].share_clock.charge(key, slot_s, self.weights)
-        for band in ready_queues.groups[task_queue].bands.values() if slot_s < 0 else ():
-            band.reposition(key)
+    def load(self, tx: Transaction, now: datetime) -> None:
+        """Load the open alerts about reserves, and postpone the next check for unmatched tasks."""
+        alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
+        self.broken_reserves = {TaskQueue(row.alert.subject): (now, True) for row in alerts if row.resolved_at is None}
+        self.matched_at = None

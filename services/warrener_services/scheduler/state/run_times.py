@@ -12,19 +12,27 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import islice
 
 from warrener.core.ids import TaskRef
+from warrener.db.base import Transaction
 from warrener.db.rows.tasks import RunTimeRow, TaskRow
 from warrener.scheduling.credit import FREE_SOON_WINDOW
+from warrener.scheduling.graph import compute_upward_ranks
 from warrener.scheduling.placement.capacity import DEFAULT_SPREAD, estimate_p95_duration_s
+from warrener.workflow.planning.plan import RunPlan, TaskPlan
 
 MIN_RUN_TIME_S = 0.01
 """Shorter run times are rounded up to this value, because the difference does not matter for scheduling."""
 
+DEFAULT_DURATION_S = 1.0
+"""The expected run time of a task that has no history."""
+
+_MAX_CACHED_PLANS = 256
+_MAX_CACHED_TASKS = 2_000
 MAX_WORKFLOWS = 20_000
 MAX_TASKS_PER_WORKFLOW = 5_000
 MAX_TASKS = 50_000
@@ -52,12 +60,24 @@ class _WorkflowMeans:
     """Whether the stored run times have been loaded from the database."""
 
 
+@dataclass(frozen=True, slots=True)
+class _CriticalPaths:
+    """The critical path of each task in a definition, in seconds.
+
+    `version` is the version of the run time history that was used, or None if no history was needed.
+    """
+
+    version: int | None
+    seconds: Sequence[float]
+
+
 class RunTimeHistory:
     """The mean run time of each task, by workflow name and task name."""
 
     def __init__(self) -> None:
         self._workflows: dict[str, _WorkflowMeans] = {}  # Ordered from least to most recently used.
         self._tasks = 0
+        self._paths: dict[str, _CriticalPaths] = {}  # By definition digest.
         self._unsaved: dict[tuple[str, str], None] = {}
 
     def __len__(self) -> int:
@@ -79,6 +99,26 @@ class RunTimeHistory:
         """Return a number that changes whenever an expected run time in this workflow changes."""
         known = self._workflows.get(workflow)
         return known.version if known else -1
+
+    def get_critical_paths(self, tx: Transaction, plan: RunPlan) -> Sequence[float]:
+        """Return, for each task, the expected number of seconds from its start to the end of the run.
+
+        All runs of a definition have the same dependencies, so the result is cached until an expected run time changes.
+        """
+        cached = self._paths.get(plan.digest)
+        if cached is not None and cached.version in (None, self.get_version(plan.name)):
+            return cached.seconds
+        uses_history = any(task.policy.expected_duration_s is None for task in plan.tasks)
+        if uses_history and not self.is_loaded(plan.name):
+            self.load(plan.name, tx.run_times.get_means(plan.name, MAX_TASKS_PER_WORKFLOW))
+        expected_s = [get_planned_duration_s(task, self.get_expected_s(plan.name, task.name)) for task in plan.tasks]
+        seconds = compute_upward_ranks([task.needs for task in plan.tasks], expected_s)
+        self._paths.pop(plan.digest, None)
+        if len(plan.tasks) <= _MAX_CACHED_TASKS:
+            self._paths[plan.digest] = _CriticalPaths(self.get_version(plan.name) if uses_history else None, seconds)
+        if len(self._paths) > _MAX_CACHED_PLANS:
+            del self._paths[next(iter(self._paths))]
+        return seconds
 
     def record(self, workflow: str, task: str, seconds: float) -> None:
         """Add an observed run time to a task's moving average."""
@@ -120,6 +160,12 @@ class RunTimeHistory:
                 known.means[task] = _RunTimeMean(mean_s, mean_s)
                 self._tasks += 1
         self._evict()
+
+    def preload(self, tx: Transaction, workflows: Iterable[str]) -> None:
+        """Load the run times of several workflows in one query, instead of one query per workflow later."""
+        if unread := {name for name in workflows if not self.is_loaded(name)}:
+            for name, means_s in sorted(tx.run_times.get_means_by_workflow(unread, MAX_TASKS_PER_WORKFLOW).items()):
+                self.load(name, means_s)
 
     @property
     def has_unsaved(self) -> bool:
@@ -184,10 +230,6 @@ def compute_expected_end(now: datetime, seconds: float) -> datetime:
     return now + timedelta(seconds=min(seconds, 1e8))
 
 
-DEFAULT_DURATION_S = 1.0
-"""The expected run time of a task that has no history."""
-
-
 def get_expected_s(history: RunTimeHistory, row: TaskRow) -> float | None:
     """Return a task's expected run time: the declared value if there is one, otherwise the historical mean."""
     declared_s = row.policy.expected_duration_s
@@ -221,12 +263,8 @@ def get_history_name(row: TaskRow) -> str:
     return row.name if row.parent is None else row.name.partition("[")[0]
 
 
-@dataclass(frozen=True, slots=True)
-class CriticalPaths:
-    """The critical path of each task in a definition, in seconds.
-
-    `version` is the version of the run time history that was used, or None if no history was needed.
-    """
-
-    version: int | None
-    seconds: Sequence[float]
+def get_planned_duration_s(task: TaskPlan, mean_s: float | None) -> float:
+    """Return a planned task's expected run time: the declared value, else its historical mean, else the default."""
+    if task.policy.expected_duration_s is not None:
+        return task.policy.expected_duration_s
+    return DEFAULT_DURATION_S if mean_s is None else mean_s

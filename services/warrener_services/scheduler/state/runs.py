@@ -1,24 +1,41 @@
-"""State for operations on large runs that span many ticks: buffered chunks and pagination cursors.
+"""What a scheduler keeps in memory about the runs in its shards.
 
-A large run is written in chunks when it is created or reopened. The chunks wait here until a tick writes them.
-
-Cancelling, pausing or resuming a large run uses a cursor. No index covers the unfinished tasks of a run, so a query
-from the start would scan all tasks that were already processed, and each tick would be slower than the last. The cursor
-is only a hint: a final query over all tasks decides whether the operation is complete.
+Operations on large runs span many ticks. A large run is written in chunks when it is created or reopened, and the
+chunks wait here until a tick writes them. Cancelling, pausing or resuming a large run uses a cursor. No index covers
+the unfinished tasks of a run, so a query is only a hint: a final query over all tasks decides whether the operation is
+complete.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 
 from warrener.core.ids import RunId
+from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
+from warrener.messages.submissions import SubmissionResult
+from warrener.scheduling.placement.costs import AttributeValue
+from warrener.workflow.planning.submission import RunQuotaTracker
+from warrener.workflow.run_throttle import RunThrottle
+
+MAX_CACHED_RUNS = 2_000
+"""The maximum number of run rows cached in memory."""
+
+
+MAX_CACHED_DIGESTS = 10_000
+"""The maximum number of definitions that the scheduler remembers as already stored."""
+
+
+DIGEST_CACHE_TTL = timedelta(minutes=1)
+"""How long the scheduler remembers that a definition is stored. Definitions without runs are eventually deleted."""
+_RECHECK_INTERVAL = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,3 +110,85 @@ class RunCursors:
     def clear(self, run: RunId) -> None:
         """Delete the cursor of a finished run."""
         self._numbers.pop(run, None)
+
+
+@dataclass(slots=True)
+class Runs:
+    """The unfinished runs of a scheduler's shards.
+
+    `sites` and `paused` are complete, so that dispatching needs no run rows. The other fields are filled on demand.
+    """
+
+    sites: dict[RunId, str] = field(default_factory=dict)
+    """The location to which each run is pinned."""
+    paused: set[RunId] = field(default_factory=set)
+    cached: dict[RunId, RunRow] = field(default_factory=dict)
+    """The most recently changed runs. Caching is safe because no other service changes these rows."""
+    throttles: dict[RunId, RunThrottle] = field(default_factory=dict)
+    affinity_anchors: dict[RunId, dict[Hashable, AttributeValue]] = field(default_factory=dict)
+    """The attribute values that `together` has bound each run's tasks to."""
+    cursors: RunCursors = field(default_factory=RunCursors)
+    expansions: dict[RunId, ChunkedExpansion] = field(default_factory=dict)
+    """The runs that are being written in chunks because they are too large for one tick."""
+    quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
+    partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
+    """The results so far of submissions that span several ticks, keyed by message body."""
+    _stored_digests: set[str] = field(default_factory=set)
+    _digests_cached_at: datetime | None = None
+    _recheck_after: str | None = ""
+    """The run ID after which the next admission recheck starts, or None if no run needs one."""
+    _rechecked_at: datetime | None = None
+
+    def load(self, tx: Transaction, shards: Collection[int]) -> None:
+        """Load the pinned and the paused runs of these shards."""
+        self.sites, self.paused = tx.runs.get_sites(shards), set(tx.runs.list_paused(shards))
+
+    def cache(self, runs: Iterable[RunRow], shards: Collection[int]) -> None:
+        """Cache the runs that are unfinished and in these shards, and evict the oldest entries if the cache is full."""
+        for run in runs:
+            self.cached.pop(run.id, None)
+            if run.finished_at is None and run.shard in shards:
+                self.cached[run.id] = run
+        while len(self.cached) > MAX_CACHED_RUNS:
+            del self.cached[next(iter(self.cached))]
+
+    def forget(self, run: RunId) -> None:
+        """Drop the state of a run that has finished."""
+        self.paused.discard(run)
+        self.sites.pop(run, None)
+        self.throttles.pop(run, None)
+        self.affinity_anchors.pop(run, None)
+        self.cursors.clear(run)
+
+    def mark_stored(self, digest: str, now: datetime) -> bool:
+        """Record that a definition is being stored, and return False if it is known to be stored already."""
+        if (
+            len(self._stored_digests) >= MAX_CACHED_DIGESTS
+            or self._digests_cached_at is None
+            or not timedelta() <= now - self._digests_cached_at < DIGEST_CACHE_TTL
+        ):
+            self._stored_digests.clear()  # Definitions are then saved again, which is harmless.
+            self._digests_cached_at = now
+        is_new = digest not in self._stored_digests
+        self._stored_digests.add(digest)
+        return is_new
+
+    def request_recheck(self) -> None:
+        """Make sure that the runs that wait for admission are checked periodically."""
+        self._recheck_after = self._recheck_after or ""
+
+    def read_next_waiting(
+        self, tx: Transaction, shards: Collection[int], limit: int, now: datetime
+    ) -> Sequence[RunRow]:
+        """Return the next page of the runs that wait for admission, at most once a second.
+
+        The pages start over after the last one, until a whole pass finds no run.
+        """
+        if self._recheck_after is None or (self._rechecked_at and abs(now - self._rechecked_at) < _RECHECK_INTERVAL):
+            return ()
+        page, self._rechecked_at = tx.runs.list_queued(shards, self._recheck_after, limit), now
+        if len(page) == limit:
+            self._recheck_after = page[-1].id
+        else:
+            self._recheck_after = "" if page or self._recheck_after else None
+        return page

@@ -1,49 +1,46 @@
-"""`SchedulerState`, the in-memory state that a scheduler keeps between ticks, and some of its smaller parts.
+"""`SchedulerState`, the in-memory state that a scheduler keeps between ticks, with one group for each feature.
 
 The state is a cache of the database, and holds nothing that cannot be recovered. It contains the in-flight attempts of
 the scheduler's shards (bounded by the dispatch credit), the first ready tasks (bounded by the windows), and facts that
-can be learned again, such as workers, rates and leases. Whenever the state might be inconsistent with the database, it
-is discarded and reloaded.
+can be learned again, such as workers, rates and leases.
+
+Whenever the state might be inconsistent with the database, or the scheduler gains or loses a shard, the groups that
+describe shards are replaced by empty ones, which load themselves. No group therefore has to remove a single shard's
+entries, and none can miss one. The groups that do not depend on shards are kept.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 import structlog
 
-from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef
-from warrener.core.task_queues import TaskQueue
+from warrener.core.ids import TaskRef
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.db.rows.diagnostics import StaleReportRow
-from warrener.db.rows.host_restrictions import WorkerCrashRow
-from warrener.db.rows.runs import RunRow
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.reports import AttemptReport, ReportBatch
-from warrener.messages.submissions import SubmissionResult
-from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.alerts import Alert
-from warrener.scheduling.placement.costs import AttributeValue
-from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 from warrener.scheduling.run_throttle import RunThrottle
-from warrener.workflow.planning.submission import RunQuotaTracker
-from warrener.workflow.scheduling_policy import ActivePolicy
+from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
 from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets
-from warrener_services.scheduler.state.attempts import TaskQueueLoad
+from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.state.attempts import Attempts
+from warrener_services.scheduler.state.crashes import Crashes
 from warrener_services.scheduler.state.events import EventState
 from warrener_services.scheduler.state.limits import LimitAllocations
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 from warrener_services.scheduler.state.maps import ActiveMaps
 from warrener_services.scheduler.state.peers import PeerSchedulers
-from warrener_services.scheduler.state.ready_queues import FairShareUsage, ReadyQueues
-from warrener_services.scheduler.state.run_times import CriticalPaths, RunTimeHistory
-from warrener_services.scheduler.state.runs import ChunkedExpansion, RunCursors
-from warrener_services.scheduler.state.workers.hosts import HostFailureHistory
-from warrener_services.scheduler.state.workers.pending_claims import PendingClaimBuffer
-from warrener_services.scheduler.state.workers.registry import SiteMonitor, WorkerRegistry
+from warrener_services.scheduler.state.ready_queues import QueueAlerts, ReadyQueues
+from warrener_services.scheduler.state.run_times import RunTimeHistory
+from warrener_services.scheduler.state.runs import Runs
+from warrener_services.scheduler.state.schedules import ScheduleTimer
+from warrener_services.scheduler.state.validation import RowQuarantine, find_row_fault
+from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
 
 @dataclass(slots=True)
@@ -73,247 +70,163 @@ log = structlog.get_logger(__name__)
 _CLEANUP_INTERVAL = timedelta(minutes=1)
 _LOST_QUEUE_RETENTION = timedelta(minutes=10)
 
-ROW_QUARANTINE_TIME = timedelta(minutes=1)
-"""How long a row that cannot be processed is ignored before it is tried again."""
-
-MAX_CACHED_RUNS = 2_000
-"""The maximum number of run rows cached in memory."""
-
-MAX_STALE_REPORTS = 20
-"""The maximum number of stale reports stored per task."""
-
-MAX_CACHED_DIGESTS = 10_000
-"""The maximum number of definitions that the scheduler remembers as already stored."""
-DIGEST_CACHE_TTL = timedelta(minutes=1)
-"""How long the scheduler remembers that a definition is stored. Definitions without runs are eventually deleted."""
-
 
 @dataclass(slots=True)
 class SchedulerState:
-    """Everything that a scheduler keeps in memory between ticks."""
+    """Everything that a scheduler keeps in memory between ticks.
+
+    Each group keeps its own fields consistent. The methods here are the operations that involve several groups.
+    """
 
     epochs: Mapping[int, int] = field(default_factory=dict)
-    fleet: WorkerRegistry = field(default_factory=WorkerRegistry)
-    history: RunTimeHistory = field(default_factory=RunTimeHistory)
-    run_cursors: RunCursors = field(default_factory=RunCursors)
-    paths: dict[str, CriticalPaths] = field(default_factory=dict)  # By definition digest.
-    peers: PeerSchedulers = field(default_factory=PeerSchedulers)
-    in_flight: dict[TaskRef, TaskRow] = field(default_factory=dict)
-    ready: dict[TaskRef, TaskRow] = field(default_factory=dict)
+    """The epoch of each shard that this scheduler leads."""
+    next_poll_at: datetime | None = None
+    """When to poll the database next."""
+
+    # These fields describe the shards, and start empty after a reload.
+    attempts: Attempts = field(default_factory=Attempts)
     ready_queues: ReadyQueues = field(default_factory=ReadyQueues)
-    share_usage: FairShareUsage = field(default_factory=FairShareUsage)
-    scheduling: ActivePolicy = field(default_factory=ActivePolicy)
-    open_runs: RunQuotaTracker = field(default_factory=RunQuotaTracker)
-    # The CPUs, memory and GPUs that jobs use, by worker.
-    resources: dict[str, ResourceVector] = field(default_factory=dict)
-    # The in-flight tasks that have `spread` or `together`, by run.
-    affinity_tasks: dict[RunId, dict[TaskRef, TaskRow]] = field(default_factory=dict)
-    # The attribute values that `together` has bound each run's tasks to.
-    affinity_anchors: dict[RunId, dict[Hashable, AttributeValue]] = field(default_factory=dict)
-    # The subjects of the open alerts about requirements that no worker meets.
-    unmatched: set[str] = field(default_factory=set)
-    recalled_at: datetime | None = None  # The time of the last check for overbooked workers.
-    # For each violated reserve, when the violation began and whether an alert was raised.
-    broken_reserves: dict[TaskQueue, tuple[datetime, bool]] = field(default_factory=dict)
-    matched_at: datetime | None = None
-    # Which of `owner` and `project` currently get separate ready queues.
-    queue_partition_keys: frozenset[str] = frozenset()
-    queue_loads: dict[TaskQueue, TaskQueueLoad] = field(default_factory=lambda: defaultdict(TaskQueueLoad))
-    # The slots of each worker that are claimed or assigned by a dispatch.
-    used_slots: dict[str, int] = field(default_factory=lambda: defaultdict(int))
-    # A cache of the most recently changed runs in this scheduler's shards.
-    runs: dict[RunId, RunRow] = field(default_factory=dict)
-    sites: dict[RunId, str] = field(default_factory=dict)
-    site_monitor: SiteMonitor = field(default_factory=SiteMonitor)
-    # Lease expiry times that were extended beyond the `due_at` in the database.
-    leases: dict[TaskRef, datetime] = field(default_factory=dict)
-    # The latest progress of the attempts that report any.
-    progress: dict[TaskRef, ProgressSnapshot] = field(default_factory=dict)
-    # The worker crashes that each task is suspected of causing.
-    worker_crashes: dict[TaskRef, list[WorkerCrashRow]] = field(default_factory=dict)
-    silences: dict[TaskRef, set[int]] = field(default_factory=lambda: defaultdict(set))
-    """The numbers of each task's attempts whose workers went silent or reported too late."""
-    # The worker instances with recorded crashes, including crashes that have since been deleted.
-    crashed_instances: set[InstanceId] = field(default_factory=set)
-    host_failures: HostFailureHistory = field(default_factory=HostFailureHistory)
-    # The rows that cannot be processed, each with the time at which it is tried again.
-    quarantined_rows: dict[Hashable, datetime] = field(default_factory=dict)
-    # Alerts about quarantined rows, which the next tick writes.
-    pending_alerts: list[Alert] = field(default_factory=list)
+    runs: Runs = field(default_factory=Runs)
+    maps: ActiveMaps = field(default_factory=ActiveMaps)
+    limits: LimitAllocations = field(default_factory=LimitAllocations)
+    crashes: Crashes = field(default_factory=Crashes)
+    events: EventState = field(default_factory=EventState)
+    schedules: ScheduleTimer = field(default_factory=ScheduleTimer)
+    targets: ActiveTargets = NO_ACTIVE_TARGETS
+    """The targets file as of the last time that a run was planned."""
     has_new_dead_letters: bool = True
     """Whether dead letters were stored since the last poll. Initially True, because that is unknown."""
-    stale_report_counts: Counter[TaskRef] = field(default_factory=Counter)
-    """The number of stale reports received for each task."""
-    lost_queues: LostQueueTracker = field(default_factory=LostQueueTracker)
-    lost_workers: set[str] = field(default_factory=set)  # The workers that have an open `WORKER_LOST` alert.
-    pending_claims: PendingClaimBuffer = field(default_factory=PendingClaimBuffer)
-    # The number of ignored messages by reason, since they were last logged.
-    ignored: Counter[str] = field(default_factory=Counter)
-    paused: set[RunId] = field(default_factory=set)
-    limits: LimitAllocations = field(default_factory=LimitAllocations)
-    throttles: dict[RunId, RunThrottle] = field(default_factory=dict)
-    events: EventState = field(default_factory=EventState)
-    maps: ActiveMaps = field(default_factory=ActiveMaps)
-    cpu_usage: CpuUsage = field(default_factory=CpuUsage)
-    partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
-    """The results so far of submissions that span several ticks, keyed by message body."""
-    postponed_reports: dict[AttemptRef, tuple[ReportBatch, AttemptReport]] = field(default_factory=dict)
-    """The reports that the CPU budget has postponed, each with its message. No receipt was sent for them yet."""
-    # The runs that are being written in chunks because they are too large for one tick.
-    expansions: dict[RunId, ChunkedExpansion] = field(default_factory=dict)
-    stored_digests: set[str] = field(default_factory=set)  # The digests of definitions known to be in the database.
-    digests_cached_at: datetime | None = None
-    targets: ActiveTargets = NO_ACTIVE_TARGETS  # The targets file as of the last time that a run was planned.
-    next_poll_at: datetime | None = None  # When to poll the database next.
-    next_schedule_poll_at: datetime | None = None  # When to poll for due schedules next.
-    # The run ID after which the next admission recheck starts, or None if no run needs one.
-    recheck_after: str | None = ""
-    rechecked_at: datetime | None = None
-    # Whether a schedule is due at `next_schedule_poll_at`. If not, the next regular poll is soon enough.
-    is_schedule_due: bool = False
-    ticked_at: datetime | None = None
-    cleaned_up_at: datetime | None = None
+    _cleaned_up_at: datetime | None = None
 
-    def owns(self, shard: int) -> bool:
-        return shard in self.epochs
+    # These fields are kept across a reload (see `create_successor`).
+    fleet: WorkerRegistry = field(default_factory=WorkerRegistry)
+    peers: PeerSchedulers = field(default_factory=PeerSchedulers)
+    history: RunTimeHistory = field(default_factory=RunTimeHistory)
+    quarantine: RowQuarantine = field(default_factory=RowQuarantine)
+    lost_queues: LostQueueTracker = field(default_factory=LostQueueTracker)
+    queue_alerts: QueueAlerts = field(default_factory=QueueAlerts)
+    cpu_usage: CpuUsage = field(default_factory=CpuUsage)
+    scheduling: ActivePolicy = field(default_factory=ActivePolicy)
+    ignored: Counter[str] = field(default_factory=Counter)
+    """The number of ignored messages by reason, since they were last logged."""
+
+    # ── Loading ──────────────────────────────────────────────────────────────────────────────────────────────
+
+    def create_successor(self, epochs: Mapping[int, int], now: datetime) -> SchedulerState:
+        """Return an unloaded state for these shards, which shares the groups that do not depend on shards."""
+        return SchedulerState(
+            epochs=epochs,
+            next_poll_at=now,
+            fleet=self.fleet,
+            peers=self.peers,
+            history=self.history,
+            quarantine=self.quarantine,
+            lost_queues=self.lost_queues,
+            queue_alerts=self.queue_alerts,
+            cpu_usage=self.cpu_usage,
+            scheduling=self.scheduling,
+            ignored=self.ignored,
+        )
+
+    def load(self, tx: Transaction, previous: SchedulerState, config: SchedulerConfig, now: datetime) -> None:
+        """Load each group of a state that `previous.create_successor` has returned."""
+        self.runs.load(tx, self.epochs)
+        in_flight = self.filter_valid_tasks(tx.tasks.list_in_flight(self.epochs), now)
+        self.attempts.load(in_flight, previous.attempts, config, now)
+        self.limits.load(tx, self.peers.name, self.epochs, in_flight)
+        self.crashes.load(tx, self.epochs)
+        self.maps.load(tx, self.epochs)
+        self.refresh_policy(tx)
+        self.ready_queues.load(tx, self.epochs)
+        self.queue_alerts.load(tx, now)
+        self.fleet.load(tx, now)
+        self.lost_queues.recheck_all()
+        self.quarantine_unreadable(tx, now)
+        if clamped := self.attempts.clamp_due_times(config, now):
+            epochs = {change.row.shard: self.epochs[change.row.shard] for change in clamped}
+            tx.write(ChangeSet(epochs=epochs, tasks=TaskChanges(updated=clamped)))
+
+    def refresh_policy(self, tx: Transaction) -> None:
+        """Reload the scheduling policy file. If it cannot be parsed, keep the previous one."""
+        try:
+            self.scheduling = load_active_policy(tx, self.scheduling)
+        except ValueError as error:
+            log.error("invalid scheduling policy, keeping previous version", reason=str(error))
+            self.scheduling = self.scheduling._replace(version=tx.scheduling.get_version())
+        self.ready_queues.set_shares(self.scheduling.policy.shares)
+        self.ready_queues.update_partition_keys(self.fleet.dedications)
+
+    # ── Tasks ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def find(self, ref: TaskRef) -> TaskRow | None:
-        return self.in_flight.get(ref) or self.ready.get(ref)
-
-    def is_quarantined(self, name: Hashable, now: datetime) -> bool:
-        until = self.quarantined_rows.get(name)
-        return until is not None and now < until
-
-    def expire_row_quarantines(self, now: datetime) -> bool:
-        """Remove the expired row quarantines, and return whether there were any."""
-        expired = [name for name, until in self.quarantined_rows.items() if until <= now]
-        for name in expired:
-            del self.quarantined_rows[name]
-        return bool(expired)
+        """Return a task if it is in flight, or ready and in memory."""
+        return self.attempts.in_flight.get(ref) or self.ready_queues.rows.get(ref)
 
     def track(self, row: TaskRow) -> None:
-        """Add a task to the ready queues or the in-flight counters, according to its state."""
+        """Add a task to the ready queues, or to the attempts and the usage of limits, according to its state."""
         if row.state is TaskState.READY:
-            self.ready[row.ref] = row
-            for spilled in self.ready_queues.edit_window(row.scheduling_key).push(row):
-                self.ready.pop(spilled.ref, None)
+            self.ready_queues.add(row)
         elif row.state in IN_FLIGHT_STATES:
-            self.in_flight[row.ref] = row
-            self._count_slots(row, row.slots)
-            if row.limits:
+            self.attempts.add(row)
+            if row.scheduling_key.limits:
                 self.limits.count(row.limits, 1)
 
     def untrack(self, row: TaskRow) -> None:
         """Undo `track`. Call this before changing the row."""
         if row.state is TaskState.READY:
-            if self.ready.pop(row.ref, None) is not None:
-                self.ready_queues.edit_window(row.scheduling_key).discard(row.ref)
-        elif self.in_flight.pop(row.ref, None) is not None:
-            self._count_slots(row, -row.slots)
-            if row.limits:
-                self.limits.count(row.limits, -1)
+            self.ready_queues.remove(row)
+        elif self.attempts.remove(row) and row.scheduling_key.limits:
+            self.limits.count(row.limits, -1)
 
-    def _count_slots(self, row: TaskRow, slots: int) -> None:
-        """Update the slot counters. Unreachable attempts do not count until their worker is reachable again."""
-        self._count_by_scheduling_key(row, slots)
-        if row.state is TaskState.UNREACHABLE:
-            return
-        self.queue_loads[row.task_queue].in_flight += slots
-        if row.worker is not None:
-            self.used_slots[row.worker] += slots
-            if not self.used_slots[row.worker]:
-                del self.used_slots[row.worker]
-
-    def _count_by_scheduling_key(self, row: TaskRow, slots: int) -> None:
-        scheduling_key = row.scheduling_key
-        if scheduling_key.task_class and row.state is not TaskState.UNREACHABLE:
-            self.queue_loads[row.task_queue].classes[scheduling_key.task_class] += slots
-        if row.worker is not None and any(scheduling_key.need[1:]):
-            taken = self.resources.pop(row.worker, NO_RESOURCES).minus(
-                scheduling_key.need._replace(slots=0), -1 if slots > 0 else 1
-            )
-            if any(taken):
-                self.resources[row.worker] = taken
-        if scheduling_key.run:
-            affinity_tasks = self.affinity_tasks.setdefault(row.run, {})
-            affinity_tasks[row.ref] = row
-            if slots < 0:
-                del affinity_tasks[row.ref]
-            if not affinity_tasks:
-                del self.affinity_tasks[row.run]
-
-    def clear_attempt(self, ref: TaskRef) -> None:
-        """Drop the lease and progress of a finished attempt."""
-        self.leases.pop(ref, None)
-        if self.progress:
-            self.progress.pop(ref, None)
-
-    def cache_runs(self, runs: Iterable[RunRow]) -> None:
-        """Cache the unfinished runs of this scheduler's shards, and evict the oldest entries if the cache is full.
-
-        Caching is safe because no other service changes these rows.
-        """
-        for run in runs:
-            self.runs.pop(run.id, None)
-            if run.finished_at is None and self.owns(run.shard):
-                self.runs[run.id] = run
-        while len(self.runs) > MAX_CACHED_RUNS:
-            del self.runs[next(iter(self.runs))]
-
-    def count_ignored(self, reason: str) -> None:
-        """Count a message that was ignored, usually because it had no valid token."""
-        self.ignored[reason] += 1
-
-    def cap_stale_reports(self, reports: Iterable[StaleReportRow]) -> list[StaleReportRow]:
-        """Return the stale reports to store. The first few of each task are enough for diagnosis."""
-        found: list[StaleReportRow] = []
-        for report in reports:
-            ref = TaskRef(report.run, report.n)
-            self.stale_report_counts[ref] += 1
-            if self.stale_report_counts[ref] <= MAX_STALE_REPORTS:
-                found.append(report)
-        if len(self.stale_report_counts) > MAX_CACHED_RUNS:
-            self.stale_report_counts.clear()
+    def filter_valid_tasks(self, rows: Iterable[TaskRow], now: datetime) -> list[TaskRow]:
+        """Return the valid rows, and quarantine the others."""
+        found: list[TaskRow] = []
+        for row in rows:
+            if (fault := find_row_fault(row)) is None:
+                found.append(row)
+            else:
+                self.quarantine_row(row.ref, fault, now)
         return found
+
+    def quarantine_row(self, name: Hashable, fault: str, now: datetime, alert: Alert | None = None) -> None:
+        """Quarantine a row. A ready task leaves memory, because its row may be repaired in the database."""
+        self.quarantine.add(name, fault, now, alert)
+        if isinstance(name, TaskRef):
+            self.ready_queues.rows.pop(name, None)
+
+    def quarantine_unreadable(self, tx: Transaction, now: datetime) -> None:
+        """Quarantine the task rows that the database layer could not decode in this transaction."""
+        for ref, fault in tx.tasks.unreadable.items():
+            self.quarantine_row(ref, fault, now)
+
+    # ── Housekeeping ─────────────────────────────────────────────────────────────────────────────────────────
+
+    def owns(self, shard: int) -> bool:
+        return shard in self.epochs
 
     def schedule_poll(self, moment: datetime | None) -> None:
         """Make sure that the database is polled no later than `moment`."""
         if moment is not None and (self.next_poll_at is None or moment < self.next_poll_at):
             self.next_poll_at = moment
 
+    def count_ignored(self, reason: str) -> None:
+        """Count a message that was ignored, usually because it had no valid token."""
+        self.ignored[reason] += 1
+
     def clean_up(self, now: datetime) -> None:
         """Remove idle task queues and long-silent workers once a minute, so that old names do not accumulate."""
-        if self.cleaned_up_at is not None and now - self.cleaned_up_at < _CLEANUP_INTERVAL:
+        if self._cleaned_up_at is not None and now - self._cleaned_up_at < _CLEANUP_INTERVAL:
             return
-        self.cleaned_up_at = now
+        self._cleaned_up_at = now
         if self.ignored:
-            log.warning(
-                "ignored invalid messages; an unauthorized client may be publishing to the broker",
-                **self._take_ignored_counts(),
-            )
+            counts = {reason.replace(" ", "_"): count for reason, count in self.ignored.items()}
+            log.warning("ignored invalid messages; an unauthorized client may be publishing to the broker", **counts)
+            self.ignored.clear()
         self.fleet.remove_expired(now)
         self.lost_queues.remove_expired(now - _LOST_QUEUE_RETENTION)
         self.ready_queues.clean_up()
-        idle = [
-            task_queue
-            for task_queue, load in self.queue_loads.items()
-            if not load.in_flight and task_queue not in self.ready_queues.groups
-        ]
-        for task_queue in idle:
+        for task_queue, load in list(self.attempts.queue_loads.items()):
+            is_idle = not load.in_flight and task_queue not in self.ready_queues.groups
             # A queue that still has workers keeps its rate and mean run time.
-            if not self.fleet.list_available(task_queue, now):
-                del self.queue_loads[task_queue]
-
-    def _take_ignored_counts(self) -> dict[str, int]:
-        counts, self.ignored = dict(self.ignored), Counter()
-        return {reason.replace(" ", "_"): count for reason, count in counts.items()}
-
-    def update_rates(self, now: datetime) -> None:
-        """Update the completion rate of every task queue, at most every ten milliseconds."""
-        if self.ticked_at is None:
-            self.ticked_at = now
-        elapsed = now - self.ticked_at
-        if elapsed >= timedelta(milliseconds=10):
-            for load in self.queue_loads.values():
-                load.update_rate(elapsed.total_seconds())
-            self.ticked_at = now
+            if is_idle and not self.fleet.list_available(task_queue, now):
+                del self.attempts.queue_loads[task_queue]

@@ -7,8 +7,8 @@ when it is read. A corrupt row is ignored for a while, and an alert is raised.
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterable
-from datetime import datetime
+from collections.abc import Hashable
+from datetime import datetime, timedelta
 
 import structlog
 from pydantic_core import from_json
@@ -16,42 +16,62 @@ from pydantic_core import from_json
 from warrener.broker.base import MAX_PRIORITY
 from warrener.core.errors import describe_error
 from warrener.core.field_types import MAX_INT32, MAX_SHORT_STRING_LENGTH
-from warrener.core.ids import TaskRef
 from warrener.core.kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.limits import parse_limit_uses
 from warrener.workflow.spec.placement import validate_stored_policy
-from warrener_services.scheduler.state.scheduler_state import ROW_QUARANTINE_TIME, SchedulerState
 
 log = structlog.get_logger(__name__)
 
 
+ROW_QUARANTINE_TIME = timedelta(minutes=1)
+"""How long a row that cannot be processed is ignored before it is tried again."""
+
 _INTEGER_TYPES = (int,) * 5
 
 
-def filter_valid_tasks(state: SchedulerState, rows: Iterable[TaskRow], now: datetime) -> list[TaskRow]:
-    """Return the valid rows, and quarantine the others."""
-    found: list[TaskRow] = []
-    for row in rows:
-        if (fault := find_row_fault(row)) is None:
-            found.append(row)
-        else:
-            quarantine_row(state, row.ref, fault, now)
-    return found
+class RowQuarantine:
+    """The rows that cannot be processed. Each is named by a key, such as a `TaskRef` or a run ID."""
 
+    def __init__(self) -> None:
+        self._until: dict[Hashable, datetime] = {}
+        self._alerts: list[Alert] = []
 
-def quarantine_row(
-    state: SchedulerState, name: Hashable, fault: str, now: datetime, alert: Alert | None = None
-) -> None:
-    """Ignore a row for `ROW_QUARANTINE_TIME`, and have the next tick raise `alert` or a default corruption alert."""
-    if not state.is_quarantined(name, now):
-        log.error("quarantined database row that cannot be processed", row=str(name), fault=fault)
-        state.pending_alerts.append(alert or _build_alert(name, fault))
-    state.quarantined_rows[name] = now + ROW_QUARANTINE_TIME
-    if isinstance(name, TaskRef):
-        state.ready.pop(name, None)  # Drop the cached copy, because the row may be repaired in the database.
+    def __len__(self) -> int:
+        return len(self._until)
+
+    def add(self, name: Hashable, fault: str, now: datetime, alert: Alert | None = None) -> None:
+        """Ignore a row for `ROW_QUARANTINE_TIME`, and have the next tick raise `alert` or a default alert."""
+        if not self.holds(name, now):
+            log.error("quarantined database row that cannot be processed", row=str(name), fault=fault)
+            self._alerts.append(alert or _build_alert(name, fault))
+        self._until[name] = now + ROW_QUARANTINE_TIME
+
+    def holds(self, name: Hashable, now: datetime) -> bool:
+        """Return whether a row must be ignored now."""
+        return name in self._until and now < self._until[name]
+
+    def get_end(self, name: Hashable) -> datetime:
+        """Return when a quarantined row is tried again."""
+        return self._until[name]
+
+    def remove(self, name: Hashable) -> None:
+        """End the quarantine of a row that was deleted, if it has one."""
+        self._until.pop(name, None)
+
+    def remove_expired(self, now: datetime) -> bool:
+        """Remove the quarantines that have ended, and return whether there were any."""
+        expired = [name for name, until in self._until.items() if until <= now]
+        for name in expired:
+            del self._until[name]
+        return bool(expired)
+
+    def take_alerts(self) -> list[Alert]:
+        """Remove and return the alerts for the rows that were quarantined since the last call."""
+        alerts, self._alerts = self._alerts, []
+        return alerts
 
 
 def find_row_fault(row: TaskRow) -> str | None:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import structlog
-
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.kinds import TaskKind
 from warrener.core.validation import format_problems
 from warrener.db.base import Transaction
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan
-from warrener.workflow.scheduling_policy import apply_task_classes, load_active_policy
+from warrener.workflow.scheduling_policy import apply_task_classes
 from warrener.workflow.targets_config import (
     TargetsConfig,
     apply_targets,
@@ -20,8 +18,6 @@ from warrener.workflow.targets_config import (
     validate_sub_workflow_jobs,
 )
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
-
-log = structlog.get_logger(__name__)
 
 
 class TickConfigFiles:
@@ -62,7 +58,7 @@ class TickConfigFiles:
         try:
             return apply_task_classes(plan, self._state.scheduling.policy)
         except InvalidWorkflowError:
-            refresh_scheduling_policy(self._state, self._tx)
+            self._state.refresh_policy(self._tx)
             return apply_task_classes(plan, self._state.scheduling.policy)
 
     def _get_targets(self, *, is_accepted: bool = False) -> TargetsConfig:
@@ -76,24 +72,3 @@ class TickConfigFiles:
                 raise InvalidWorkflowError([str(error)]) from error
             self._has_targets = True
         return self._state.targets.config
-
-
-def refresh_scheduling_policy(state: SchedulerState, tx: Transaction) -> None:
-    """Reload the scheduling policy file. If it cannot be parsed, keep the previous one."""
-    try:
-        state.scheduling = load_active_policy(tx, state.scheduling)
-    except ValueError as error:
-        log.error("invalid scheduling policy, keeping previous version", reason=str(error))
-        state.scheduling = state.scheduling._replace(version=tx.scheduling.get_version())
-    shares = state.scheduling.policy.shares
-    if shares is not None:
-        state.share_usage.weights, state.share_usage.half_life_s = shares.weights, shares.half_life.total_seconds()
-    if (by := "" if shares is None else shares.by) != state.ready_queues.shared_by:
-        state.ready_queues.resort(by)
-    update_partition_keys(state)
-
-
-def update_partition_keys(state: SchedulerState) -> None:
-    """Give each owner or project separate ready queues if fair share or dedicated workers distinguish between them."""
-    keys = {state.ready_queues.shared_by, *(dedication.partition("=")[0] for dedication in state.fleet.dedications)}
-    state.queue_partition_keys = frozenset(keys & {"owner", "project"})

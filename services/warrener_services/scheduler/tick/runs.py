@@ -24,7 +24,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 from warrener_services.scheduler.state.runs import ChunkedExpansion
-from warrener_services.scheduler.state.scheduler_state import DIGEST_CACHE_TTL, MAX_CACHED_DIGESTS, SchedulerState
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox
 
@@ -79,13 +79,15 @@ class TickRuns:
     def fetch(self, runs: AbstractSet[RunId]) -> None:
         """Fetch these runs for modification, from the cache if possible and otherwise from the database."""
         unknown = runs - self.new.keys() - self.changed.keys()
-        recent = {run: self._state.runs[run] for run in unknown if run in self._state.runs}
+        recent = {run: self._state.runs.cached[run] for run in unknown if run in self._state.runs.cached}
         self.changed.update(recent)
         self.changed.update(self._tx.runs.load(unknown - recent.keys()))
 
     def get_current(self, loaded: RunRow) -> RunRow:
         """Return the in-memory version of a run that was just read from the database, if there is one."""
-        return self.new.get(loaded.id) or self.changed.get(loaded.id) or self._state.runs.get(loaded.id) or loaded
+        return (
+            self.new.get(loaded.id) or self.changed.get(loaded.id) or self._state.runs.cached.get(loaded.id) or loaded
+        )
 
     def preload_keys(self, keys: Collection[RunKey]) -> None:
         """Look up the runs with these keys in one query, which is faster than one query per submission."""
@@ -104,7 +106,7 @@ class TickRuns:
         """Return those of the runs that exist, for reading only. Most are served from memory."""
         found: dict[RunId, RunRow] = {}
         for run_id in runs:
-            run = self.changed.get(run_id) or self.new.get(run_id) or self._state.runs.get(run_id)
+            run = self.changed.get(run_id) or self.new.get(run_id) or self._state.runs.cached.get(run_id)
             if run is not None:
                 found[run_id] = run
         unknown = runs - found.keys()
@@ -135,17 +137,8 @@ class TickRuns:
 
     def save_definition(self, definition: WorkflowDefinition) -> None:
         """Save a definition when this tick commits, unless it is known to be stored already."""
-        state = self._state
-        if (
-            len(state.stored_digests) >= MAX_CACHED_DIGESTS
-            or state.digests_cached_at is None
-            or not timedelta() <= self._now - state.digests_cached_at < DIGEST_CACHE_TTL
-        ):
-            state.stored_digests.clear()  # Definitions are then saved again, which is harmless.
-            state.digests_cached_at = self._now
-        if definition.digest not in state.stored_digests:
+        if self._state.runs.mark_stored(definition.digest, self._now):
             self.definitions[definition.digest] = build_definition_row(definition, self._now)
-            state.stored_digests.add(definition.digest)
 
     def add(self, run: RunRow) -> None:
         """Add a new run that has not been expanded yet."""
@@ -158,8 +151,8 @@ class TickRuns:
 
     def expand_in_chunks(self, run: RunRow, command: RunCommand | None = None) -> None:
         """Request that a run, or a command that reopens it, be planned in the background and written in chunks."""
-        if run.id not in self._state.expansions:
-            self._state.expansions[run.id] = ChunkedExpansion(command)
+        if run.id not in self._state.runs.expansions:
+            self._state.runs.expansions[run.id] = ChunkedExpansion(command)
             self.large.append(run.id)
 
     def transition(self, run: RunRow, transition: RunTransition) -> None:
@@ -175,11 +168,7 @@ class TickRuns:
             run.deadline_base_at = self._now
         if run.state in FINAL_RUN_STATES:
             run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
-            self._state.paused.discard(run.id)
-            self._state.sites.pop(run.id, None)
-            self._state.throttles.pop(run.id, None)
-            self._state.run_cursors.clear(run.id)
-            self._state.affinity_anchors.pop(run.id, None)
+            self._state.runs.forget(run.id)
             self.ended.append(run)
             if run.notify is not None:
                 self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
@@ -204,7 +193,7 @@ class TickRuns:
     def abandon_restart(self, run: RunRow) -> None:
         """Abandon a run's restart, and wake the tasks that are waiting for it. Its owner is not notified again."""
         run.paused_at = None
-        self._state.paused.discard(run.id)
+        self._state.runs.paused.discard(run.id)
         self.ended.append(run)
         self._outbox.add_run_event(run)
         if run.parent is not None:  # The parent task may have started to wait for this run in the meantime.

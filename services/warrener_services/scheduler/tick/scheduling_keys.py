@@ -23,7 +23,7 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     key = _build_key_from_policy(row.scheduling_key, row.policy, row.priority, row.slots, row.deadline_at != NEVER)
     pauses = state.fleet.restrictions.pauses
     if row.kind == TaskKind.CALL and not (
-        key.run or state.queue_partition_keys or pauses or state.worker_crashes or state.limits.retained
+        key.run or state.ready_queues.partition_keys or pauses or state.crashes.by_task or state.limits.retained
     ):
         return key
     is_site_bound = key.task_queue in SITE_BOUND_QUEUES or key.allows_cross_site
@@ -32,12 +32,14 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     )
     return key._replace(
         need=get_required_resources(row.slots, json.loads(spec or row.spec)) if row.kind == TaskKind.JOB else key.need,
-        run_site=state.sites.get(row.run, "") if is_site_bound else "",
+        run_site=state.runs.sites.get(row.run, "") if is_site_bound else "",
         run=key.run and row.run,
-        owner=row.owner if "owner" in state.queue_partition_keys or ("owner", row.owner) in pauses else "",
+        owner=row.owner if "owner" in state.ready_queues.partition_keys or ("owner", row.owner) in pauses else "",
         workflow=next(iter(paused_workflows), ""),
-        project=row.project if "project" in state.queue_partition_keys or ("project", row.project) in pauses else "",
-        crashes=min(len(state.worker_crashes.get(row.ref, ())), SUSPECT_CRASH_COUNT),
+        project=row.project
+        if "project" in state.ready_queues.partition_keys or ("project", row.project) in pauses
+        else "",
+        crashes=min(len(state.crashes.by_task.get(row.ref, ())), SUSPECT_CRASH_COUNT),
         retained_limits=len(state.limits.retained.get(row.ref, ())) if key.limits else 0,
     )
 

@@ -190,9 +190,9 @@ class Tick:
         was_active = throttle is not None and is_active(row)
         self.mark_dirty(row)
         self.state.untrack(row)
-        if self.state.share_usage.in_flight and new_state not in IN_FLIGHT_STATES:
-            self.state.share_usage.charge_end(
-                self.state.ready_queues, row, self.now - (fields.get("started_at") or row.started_at or self.now)
+        if self.state.ready_queues.share_usage.in_flight and new_state not in IN_FLIGHT_STATES:
+            self.state.ready_queues.share_usage.charge_end(
+                row, self.now - (fields.get("started_at") or row.started_at or self.now)
             )
         if fields.get("scheduling_key", row.scheduling_key) != row.scheduling_key and row.ref in self._changed:
             self._changed[row.ref].key_changed = True
@@ -212,10 +212,9 @@ class Tick:
             self.finished_by_ref[row.ref] = row
             if row.policy.uses_events:
                 self.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
-            self.state.worker_crashes.pop(row.ref, None)
-            self.state.silences.pop(row.ref, None)
+            self.state.crashes.forget(row.ref)
         if new_state not in IN_FLIGHT_STATES:
-            self.state.clear_attempt(row.ref)
+            self.state.attempts.end(row.ref)
         self.state.track(row)
         self.state.schedule_poll(row.due_at)
         if new_state in FINAL_TASK_STATES or transition in EVENT_TRANSITIONS:
@@ -251,13 +250,13 @@ class Tick:
         if is_requeued and row.ref in self._changed:
             # After a state reload, the scheduling key may differ from the stored one.
             self._changed[row.ref].key_changed = True
-        if row.run in self.state.paused:
+        if row.run in self.state.runs.paused:
             self.transition(row, Transition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
             self.overdue[row.ref] = row, None
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
-        arrivals = self.state.queue_loads[row.task_queue].arrivals
+        arrivals = self.state.attempts.queue_loads[row.task_queue].arrivals
         if row.policy.queue_order == "lifo":
             return arrivals.assign_lifo(self.now, self.state.scheduling.policy.starvation_timeout)
         return arrivals.assign(row.run, self.now)
@@ -303,12 +302,12 @@ class Tick:
 
     def get_throttle(self, run: RunId) -> RunThrottle:
         """Return a run's throttle, and count the run's active tasks on first use."""
-        throttle = self.state.throttles.get(run)
+        throttle = self.state.runs.throttles.get(run)
         if throttle is None:
             row = self.runs.get_for_update(run)
             maximums = {} if row is None or row.groups is None else json.loads(row.groups)
             active = (row.policy.groups for row in self.list_run_tasks(run) if is_active(row))
-            throttle = self.state.throttles[run] = RunThrottle.from_active(maximums, active)
+            throttle = self.state.runs.throttles[run] = RunThrottle.from_active(maximums, active)
             if row is not None and "" in maximums:
                 self._link_throttle(row, throttle)
         return throttle
@@ -428,7 +427,7 @@ class Tick:
         """
         rows = {row.ref: row for row in map(self.get_current, stored)}
         if run.tasks > limit:
-            known = (*self.state.in_flight.values(), *self.state.ready.values())
+            known = (*self.state.attempts.in_flight.values(), *self.state.ready_queues.rows.values())
             rows |= {row.ref: row for row in known if row.run == run.id}
         if not stored or run.id in self._runs_with_new_tasks:
             rows |= {row.ref: row for row in self._new_tasks.values() if row.run == run.id}
@@ -555,11 +554,6 @@ class Tick:
         """Send an item to the event processor's inbox when this tick commits."""
         self.changes.events.inbox_items.append(InboxItemRow(0, item_type, subject, body, self.now))
 
-    def flush_pending_alerts(self) -> None:
-        """Raise the alerts for rows that were quarantined or unreadable since the last tick."""
-        self.changes.alerts.extend((alert, self.now) for alert in self.state.pending_alerts)
-        self.state.pending_alerts.clear()
-
     def dead_letter(self, message: DeadLetterRow) -> None:
         """Store an unprocessable message as a dead letter, and raise an alert."""
         self.changes.messages.dead_letters.append(message)
@@ -587,8 +581,7 @@ class Tick:
 
     def finalize(self, sent: Sequence[str] = ()) -> ChangeSet:
         """Finalize the outbox, and return all changes to write. `sent` holds the IDs of confirmed outbox messages."""
-        self.state.cache_runs(self.runs.new.values())
-        self.state.cache_runs(self.runs.changed.values())
+        self.state.runs.cache([*self.runs.new.values(), *self.runs.changed.values()], self.state.epochs)
         self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
         changes = self.changes
         changes.epochs = self._collect_epochs()
@@ -606,7 +599,7 @@ class Tick:
         ]
         changes.attempts.logs = list(self.log_chunks.values())
         changes.attempts.usage = list(self.usage.values())
-        changes.attempts.stale_reports = self.state.cap_stale_reports(self.changes.attempts.stale_reports)
+        changes.attempts.stale_reports = self.state.attempts.cap_stale_reports(self.changes.attempts.stale_reports)
         changes.workers.quarantines = [entry for _, entry in sorted(self.quarantines.items()) if entry is not None]
         changes.workers.cleared_quarantines = [
             host for host, entry in sorted(self.quarantines.items()) if entry is None

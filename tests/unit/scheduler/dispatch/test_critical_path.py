@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.kinds import TaskKind
 from warrener.messages.submissions import RunSubmission
-from warrener_services.scheduler.lifecycle import expansion
+from warrener_services.scheduler.state import run_times
 
 PATHS = {  # The first task has the shortest path, so definition order would give the wrong result.
     "short": call(expected_duration=2),
@@ -47,7 +47,7 @@ def test_longest_path_is_dispatched_first_after_reload_from_database(harness: Sc
     harness.submit(PATHS)
     harness.submit({"longest": call(expected_duration=20), "least": call(expected_duration=0)})
     harness.crash()
-    assert harness.engine.state.ready == {}
+    assert harness.engine.state.ready_queues.rows == {}
     harness.add_workers(FakeWorker("call-a", slots=1))
     # The task `end` became ready last.
     assert finished_one_by_one(harness) == ["longest", "chain", "middle", "short", "least", "end"]
@@ -127,13 +127,13 @@ def test_paths_are_recomputed_only_when_estimates_change(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     computed: list[int] = []
-    real = expansion.compute_upward_ranks
+    real = run_times.compute_upward_ranks
 
     def counted(needs: Any, expected_s: Any) -> list[float]:
         computed.append(len(needs))
         return real(needs, expected_s)
 
-    monkeypatch.setattr(expansion, "compute_upward_ranks", counted)
+    monkeypatch.setattr(run_times, "compute_upward_ranks", counted)
     harness.add_workers(FakeWorker("call-a", slots=100))
     harness.submit(UNSAID, *(RunSubmission(key=f"r{n}") for n in range(20)))
     assert computed == [3]
@@ -166,7 +166,9 @@ def test_task_observed_to_be_long_is_not_batched(harness: SchedulerHarness) -> N
             for dispatch in harness.dispatches
         )
     )
-    harness.engine.state.queue_loads["call.demo"].mean_s = 0.001  # Simulate the effect of many other short calls.
+    harness.engine.state.attempts.queue_loads[
+        "call.demo"
+    ].mean_s = 0.001  # Simulate the effect of many other short calls.
     harness.routes.clear()
     harness.submit(tasks)
     assert ["t0"] in [names for _, names, _ in harness.routes]

@@ -69,9 +69,9 @@ def test_multi_slot_task_is_sent_to_worker_with_enough_free_slots(harness: Sched
     small, large = harness.workers["small"], harness.workers["large"]
     harness.deliver(small.claim(dispatch))
     assert small.refusals == [(dispatch.ref, "it was dispatched to another worker")]
-    assert harness.engine.state.used_slots["large"] == 5
+    assert harness.engine.state.attempts.used_slots["large"] == 5
     harness.grant(large, dispatch)
-    assert harness.engine.state.used_slots["large"] == 5
+    assert harness.engine.state.attempts.used_slots["large"] == 5
     harness.submit({"other": job(slots=4)})
     assert harness.last_dispatch() is dispatch
 
@@ -119,7 +119,7 @@ def test_task_with_start_timeout_is_not_dispatched_before_slot_is_free(
 
 def test_error_in_one_task_does_not_drop_others_from_ready_queue(harness: SchedulerHarness) -> None:
     run = harness.submit({name: job() for name in "abc"})
-    row = harness.engine.state.ready[TaskRef(run, 1)]
+    row = harness.engine.state.ready_queues.rows[TaskRef(run, 1)]
     row.policy = "broken"
     with pytest.raises(AttributeError):
         harness.add_workers(FakeWorker("job-a", TaskKind.JOB))
@@ -131,10 +131,10 @@ def test_error_in_one_task_does_not_drop_others_from_ready_queue(harness: Schedu
 
 def test_ready_task_with_corrupt_policy_is_quarantined_instead_of_dispatched(harness: SchedulerHarness) -> None:
     run = harness.submit({name: job() for name in "abc"})
-    harness.engine.state.ready[TaskRef(run, 1)].policy = parse_policy("broken")
+    harness.engine.state.ready_queues.rows[TaskRef(run, 1)].policy = parse_policy("broken")
     harness.add_workers(FakeWorker("job-a", TaskKind.JOB))
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["a", "c"]
-    assert TaskRef(run, 1) in harness.engine.state.quarantined_rows
+    assert harness.engine.state.quarantine.holds(TaskRef(run, 1), harness.now)
     harness.acquire_shards()  # Reload the row, which is intact in the database.
 
 

@@ -24,7 +24,10 @@ from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import TaskChange, TaskRow
 from warrener.scheduling.limits import LimitAllocation, parse_limit_uses
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener_services.scheduler.dispatch.limits import declare_allocations, inherit_allocations, rebalance_allocations
+from warrener_services.scheduler.loop.limit_allocator import (
+    inherit_allocations,
+    rebalance_allocations,
+)
 from warrener_services.scheduler.state.limits import LimitAllocations
 
 LIMIT_SIZE = 5
@@ -105,9 +108,7 @@ class SharedLimitModel:
             tx.shards.fence(epochs)
             one.limits, one.epochs = LimitAllocations(), epochs
             one.rows = list(tx.tasks.list_in_flight(epochs)) if epochs else []
-            for row in one.rows:
-                one.limits.count(row.limits, 1)
-            declare_allocations(tx, one.name, epochs, one.limits)
+            one.limits.load(tx, one.name, epochs, one.rows)
 
         run_sync(self._store.transact(load))
 

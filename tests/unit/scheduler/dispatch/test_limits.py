@@ -20,8 +20,8 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.limits import LimitAllocation
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener_services.scheduler.dispatch.limits import declare_allocations, rebalance_allocations
 from warrener_services.scheduler.loop import limit_allocator
+from warrener_services.scheduler.loop.limit_allocator import rebalance_allocations
 
 
 def set_limit(harness: SchedulerHarness, name: str, maximum: int) -> None:
@@ -212,7 +212,7 @@ def test_unused_allocation_kept_during_shard_move_is_rebalanced(harness: Schedul
     limits = harness.engine.state.limits
     harness.transact(lambda tx: tx.limits.save_allocations("scheduler-a", {"tape": LimitAllocation(1)}))
     harness.transact(lambda tx: tx.shards.release({0: harness.epochs[0]}))
-    harness.transact(lambda tx: declare_allocations(tx, "scheduler-a", harness.epochs, limits))
+    harness.transact(lambda tx: limits.load(tx, "scheduler-a", harness.epochs, ()))
     assert limits.build_requests() == {"tape": (LimitAllocation(), 0)}
 
 

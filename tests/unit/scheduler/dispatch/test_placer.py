@@ -95,7 +95,7 @@ def test_jobs_consume_resources_as_well_as_slots_across_restart(
     cluster.run_for(2)
     assert len(cluster.running) == without_batching
     cluster.run_for(30)
-    assert (cluster.first_scheduler.get_run(run).state, cluster.first_scheduler.engine.state.resources) == (
+    assert (cluster.first_scheduler.get_run(run).state, cluster.first_scheduler.engine.state.attempts.resources) == (
         "succeeded",
         {},
     )
@@ -106,7 +106,7 @@ def test_min_cost_flow_leaves_scarce_workers_to_tasks_that_require_them(cluster:
     cluster.submit({**sleep_jobs(4, 99, priority=9, prefer="rack == 'b'"), **tasks})
     cluster.run_for(2)
     assert len(cluster.running) == 8
-    assert cluster.first_scheduler.engine.state.queue_loads["job"].placement_method
+    assert cluster.first_scheduler.engine.state.attempts.queue_loads["job"].placement_method
 
 
 def test_greedy_strategy_does_not_reassign_tasks(cluster: ClusterHarness, monkeypatch: pytest.MonkeyPatch) -> None:

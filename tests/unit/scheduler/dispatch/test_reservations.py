@@ -19,7 +19,7 @@ def stated(cluster: ClusterHarness) -> list[float]:
     return [
         one.vacancy.in_s
         for harness in cluster.schedulers
-        for one in harness.engine.state.queue_loads["job"].reservations.values()
+        for one in harness.engine.state.attempts.queue_loads["job"].reservations.values()
     ]
 
 

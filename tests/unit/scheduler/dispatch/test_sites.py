@@ -55,7 +55,7 @@ def test_job_lost_after_restart_has_same_ready_queue_in_memory_and_database(
     harness.crash()
     harness.advance(seconds=700)
     row = harness.get_task(run)
-    assert harness.engine.state.ready[row.ref].scheduling_key == row.scheduling_key
+    assert harness.engine.state.ready_queues.rows[row.ref].scheduling_key == row.scheduling_key
 
 
 def test_sites_sharing_directory_need_no_file_transfer(harness: SchedulerHarness) -> None:

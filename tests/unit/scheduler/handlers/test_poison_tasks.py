@@ -110,7 +110,7 @@ def test_direct_call_that_crashed_worker_is_retried_unbatched_with_claim(harness
     harness.deliver(again.heartbeat(ended_instances=[instance]))
     harness.advance(seconds=1)
     assert sorted(harness.routes) == [("call.demo", ["near"], False), ("worker.one", ["die"], True)]
-    assert [death.instance_id for death in harness.engine.state.worker_crashes[TaskRef(run, dispatch.n)]] == ["b1"]
+    assert [death.instance_id for death in harness.engine.state.crashes.by_task[TaskRef(run, dispatch.n)]] == ["b1"]
 
 
 def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
@@ -193,7 +193,7 @@ def test_call_that_makes_its_worker_unresponsive_is_isolated(
         )
     )
     assert (harness.get_task(run).state, harness.get_task(run).cause) == (TaskState.FAILED, FailureCause.EXIT)
-    assert not harness.engine.state.silences
+    assert not harness.engine.state.crashes.silences
 
 
 def test_repeated_or_forged_late_claims_do_not_isolate_call(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -242,7 +242,7 @@ def test_crash_report_requires_token_of_dispatch(harness: SchedulerHarness) -> N
     [dispatch] = harness.dispatches
     instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b0", token="0" * 32)
     harness.deliver(worker.heartbeat(ended_instances=[instance]))
-    assert not harness.engine.state.worker_crashes
+    assert not harness.engine.state.crashes.by_task
 
 
 @pytest.mark.usefixtures("without_backoff")
@@ -384,4 +384,4 @@ def test_attempt_ended_by_graceful_shutdown_is_not_a_crash(harness: SchedulerHar
         )
         harness.deliver(make_job_worker("one", instance_id=f"b{number}x").heartbeat(ended_instances=[instance]))
     assert harness.get_states(run) != {"a": TaskState.FAILED}
-    assert not harness.engine.state.worker_crashes
+    assert not harness.engine.state.crashes.by_task

@@ -10,8 +10,7 @@ from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.handlers import polling
-from warrener_services.scheduler.state.scheduler_state import ROW_QUARANTINE_TIME
-from warrener_services.scheduler.state.validation import quarantine_row
+from warrener_services.scheduler.state.validation import ROW_QUARANTINE_TIME
 
 
 def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: SchedulerHarness) -> None:
@@ -24,7 +23,7 @@ def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: 
         )
     )
     first, _ = harness.transact(lambda tx: tx.commands.list_by_run(run))
-    quarantine_row(harness.engine.state, (run, first.id), "its row cannot be read", harness.now)
+    harness.engine.state.quarantine_row((run, first.id), "its row cannot be read", harness.now)
     harness.advance(seconds=2)
     assert len(harness.transact(lambda tx: tx.commands.list_by_run(run))) == 2
     harness.now += ROW_QUARANTINE_TIME
@@ -50,8 +49,8 @@ def test_aging_raises_priority_of_tasks_outside_ready_window(
     harness.advance(seconds=1)
     for number in range(45):
         harness.submit({f"t{n}": call(deadline="1h") for n in range(100)}, RunSubmission(key=f"many-{number}"))
-    assert TaskRef(old, 0) not in harness.engine.state.ready
+    assert TaskRef(old, 0) not in harness.engine.state.ready_queues.rows
     harness.advance(minutes=10)
     harness.check_invariants()
     assert harness.get_task(old).level == 4
-    assert TaskRef(old, 0) in harness.engine.state.ready
+    assert TaskRef(old, 0) in harness.engine.state.ready_queues.rows

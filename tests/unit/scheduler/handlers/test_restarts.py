@@ -206,7 +206,7 @@ def test_uncommitted_requeue_of_lost_dispatches_is_repeated(harness: SchedulerHa
     harness.advance(seconds=1)
     harness.engine.record_lost_queue(f"dispatches.{harness.get_task(run).task_queue}", harness.now)
     harness.engine.state.lost_queues.take(
-        harness.engine.state.in_flight.values(), harness.now, 10
+        harness.engine.state.attempts.in_flight.values(), harness.now, 10
     )  # Simulate a tick that was not committed.
     harness.acquire_shards()
     harness.advance(seconds=1)

@@ -20,7 +20,6 @@ from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import CancelRunsMessage
 from warrener_services.scheduler.handlers import chunked_writes, commands
 from warrener_services.scheduler.state.runs import ReopenChunk
-from warrener_services.scheduler.state.validation import quarantine_row
 
 TASKS = {
     "a": call(),
@@ -156,7 +155,7 @@ def test_chunks_stay_close_to_byte_limit(
     harness.advance(seconds=1)
     parts = [
         part.changes.tasks.updated
-        for part in harness.engine.state.expansions[run].chunks
+        for part in harness.engine.state.runs.expansions[run].chunks
         if isinstance(part, ReopenChunk)
     ]
     assert sum(map(len, parts)) == 10
@@ -269,9 +268,9 @@ def test_retention_does_not_delete_run_being_reopened_in_chunks(
 
 def kill_planning_process(harness: SchedulerHarness, run: RunId) -> None:
     """Simulate the death of the subprocess that plans the changes to a run."""
-    command = harness.engine.state.expansions.pop(run).command
+    command = harness.engine.state.runs.expansions.pop(run).command
     assert command is not None
-    quarantine_row(harness.engine.state, (run, command.id), "no memory", harness.now)
+    harness.engine.state.quarantine_row((run, command.id), "no memory", harness.now)
 
 
 def test_cancel_withdraws_command_whose_planning_failed(

@@ -86,7 +86,7 @@ def test_retried_run_returns_to_its_site(harness: SchedulerHarness) -> None:
     harness.deliver(
         north.report(harness.grant(north, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
     )
-    assert harness.engine.state.sites == {}
+    assert harness.engine.state.runs.sites == {}
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )

@@ -22,7 +22,7 @@ async def dying(_: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
 
 
 async def test_alert_for_dead_planning_process_does_not_blame_database(harness: SchedulerHarness) -> None:
-    run, growths = RunId("d1zpmjh0g7qbnmez"), harness.engine.state.expansions
+    run, growths = RunId("d1zpmjh0g7qbnmez"), harness.engine.state.runs.expansions
     growths[run] = ChunkedExpansion()
     large_runs = LargeRunPlanner(harness.engine, dying, SystemClock(), lambda: None)
     large_runs.request(run)

@@ -92,7 +92,7 @@ def test_fenced_scheduler_sends_no_replies_from_stale_state(harness: SchedulerHa
     harness.deliver(worker.claim(harness.last_dispatch()))
     (grant,) = worker.grants
     # Simulate an attempt that the new shard leader granted.
-    stale = harness.engine.state.in_flight.pop(harness.get_task(run).ref)
+    stale = harness.engine.state.attempts.in_flight.pop(harness.get_task(run).ref)
     harness.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "there"))
     for late in (worker.heartbeat(grant), worker.claim(grant), worker.report(grant)):
         with pytest.raises(FencedError):
@@ -279,7 +279,7 @@ def test_invalid_run_site_does_not_prevent_publishing_demand(alone: SchedulerHar
     alone.add_workers(worker)
     run = alone.submit({"a": job(), "b": job(), "c": job()})
     alone.grant(worker, alone.last_dispatch())
-    alone.engine.state.sites[run] = "No Site!"
+    alone.engine.state.runs.sites[run] = "No Site!"
     alone.hints.clear()
     alone.advance(seconds=2)
     text = list_published_demands(alone)[-1]

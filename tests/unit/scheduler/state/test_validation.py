@@ -42,7 +42,7 @@ def test_corrupt_row_is_quarantined_without_blocking_others(harness: SchedulerHa
 
 def test_ready_task_loaded_corrupt_is_not_dispatched_until_reloaded(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": job(priority=4)})
-    [row] = harness.engine.state.ready.values()
+    [row] = harness.engine.state.ready_queues.rows.values()
     row.priority = 99
     harness.add_workers(worker := FakeWorker("job-a", TaskKind.JOB))
     harness.advance(seconds=2)
@@ -136,7 +136,7 @@ def test_cancel_does_not_load_corrupt_row_into_scheduler_state(harness: Schedule
     harness.acquire_shards()
     cancel(harness, run)
     harness.deliver(worker.report(grant))
-    assert not harness.engine.state.in_flight
+    assert not harness.engine.state.attempts.in_flight
     harness.advance(minutes=1)
     assert harness.get_run(run).state == RunState.CANCELLED
 

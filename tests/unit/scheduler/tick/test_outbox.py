@@ -26,7 +26,7 @@ def test_worker_receives_all_stop_commands_when_many_jobs_are_cancelled(harness:
 def test_demand_can_be_decoded_for_any_number_of_workers() -> None:
     harness = SchedulerHarness()
     harness.engine.state.peers.name, harness.engine.state.peers.others = "here", {"there"}
-    harness.engine.state.used_slots.update({f"w{n:060}": 1 for n in range(10_001)})
+    harness.engine.state.attempts.used_slots.update({f"w{n:060}": 1 for n in range(10_001)})
     harness.advance(seconds=10)
     [demand] = [hint for hint in harness.hints if isinstance(hint, SchedulerDemand)]
     assert decode(SchedulerDemand.KIND, encode(demand), SchedulerDemand).used

@@ -12,12 +12,17 @@ from warrener.core.ids import RunId
 from warrener.core.kinds import SITE_BOUND_KINDS
 from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import TaskQueue, get_worker_queue
+from warrener.db.base import Transaction
+from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
+from warrener.scheduling.alerts import AlertKind
 from warrener.workflow.worker_matching import get_worker_attributes
-from warrener_services.scheduler.state.workers.hosts import HostRestrictions, HostSpeedTracker
+from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
+from warrener_services.scheduler.state.workers.hosts import HostFailureHistory, HostRestrictions, HostSpeedTracker
 from warrener_services.scheduler.state.workers.models import DuplicateNameDetector, WorkerRecord
+from warrener_services.scheduler.state.workers.pending_claims import PendingClaimBuffer
 from warrener_services.scheduler.state.workers.site_directories import SiteDirectoryTracker
 
 UNRESPONSIVE_PERIOD = timedelta(minutes=5)
@@ -26,13 +31,12 @@ UNRESPONSIVE_PERIOD = timedelta(minutes=5)
 WORKER_EXPIRY = timedelta(minutes=10)
 """A worker is removed from the registry after it has been silent for this long."""
 
-DEFAULT_MAX_WORKERS = 5_000
-"""The default maximum number of workers in the registry."""
 
 _REQUEST_INTERVAL, _REQUEST_BATCH_SIZE = timedelta(seconds=5), 500
 _get_capabilities = attrgetter(
     "instance_id", "site", "state", "total_slots", "withheld", "has_attributes", "digest", "speed"
 )
+_MAX_LOST_ALERTS = 1_000
 _OPEN_HOSTS_TTL = timedelta(seconds=1)
 
 
@@ -65,6 +69,11 @@ class WorkerRegistry:
         self.site_directories = SiteDirectoryTracker()
         self.duplicates = DuplicateNameDetector()
         self.speeds = HostSpeedTracker()
+        self.host_failures = HostFailureHistory()
+        self.pending_claims = PendingClaimBuffer()
+        self.site_monitor = SiteMonitor()
+        self.alerted_lost: set[str] = set()
+        """The workers that have an open `WORKER_LOST` alert."""
         self.dedications: set[str] = set()
         """All selectors, such as `owner=ada`, to which any known worker is dedicated."""
         self.has_changed = False
@@ -77,6 +86,12 @@ class WorkerRegistry:
 
     def __len__(self) -> int:
         return len(self._workers)
+
+    def load(self, tx: Transaction, now: datetime) -> None:
+        """Reload what the database knows about workers. What heartbeats have told is kept, whatever the shards."""
+        self.restrictions.set_suspensions(tx.suspensions.load(now), now)
+        alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.WORKER_LOST], limit=_MAX_LOST_ALERTS))
+        self.alerted_lost = {row.alert.subject for row in alerts if row.resolved_at is None}
 
     def remove_expired(self, now: datetime, max_silence: timedelta = WORKER_EXPIRY) -> None:
         """Remove workers that have long been silent, so that names such as container IDs do not accumulate."""
