@@ -229,7 +229,7 @@ class SchedulerEngine:
         for delivery, body in fresh:
             if not isinstance(body, SubmitMessage):
                 self._handle(tick, body)
-            elif tick.planning_cost >= MAX_PLANNING_COST or not self._submit(tick, delivery, body):
+            elif tick.cost.planning >= MAX_PLANNING_COST or not self._submit(tick, delivery, body):
                 postponed.append(delivery)
         return postponed
 

@@ -104,7 +104,7 @@ def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, tt
             kind=DispatchBatch.KIND,
             body=body,
             message_id=new_token(tick.config.rng),
-            priority=max([tick.boosted_priorities.get(row.ref, row.priority) for row in rows]),
+            priority=max([tick.attempts.boosted_priorities.get(row.ref, row.priority) for row in rows]),
             headers={SIGNATURE_HEADER: tick.config.keys.signer.sign(body)},
             expires=ttl,
         ),
@@ -133,7 +133,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     policy, spec = row.policy, row.spec
     if row.tries or row.templated:
         policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
-    priority = tick.boosted_priorities.get(row.ref, row.priority)
+    priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
         row.name,
         row.workflow,
@@ -198,7 +198,7 @@ def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, 
     first_attempts = {row.ref: row.first_attempt or 1 for row in rows if row.attempt > (row.first_attempt or 1)}
     if not first_attempts:
         return {}
-    found = [*tick.tx.tasks.list_usage(first_attempts), *tick.usage.values()]
+    found = [*tick.tx.tasks.list_usage(first_attempts), *tick.attempts.usage.values()]
     found = [
         entry for entry in found if entry.attempt >= first_attempts.get(TaskRef(entry.run, entry.n), entry.attempt + 1)
     ]

@@ -85,7 +85,7 @@ def _find_affinity_anchor(tick: Tick, row: TaskRow, together: Affinity) -> Attri
     if together.tasks:
         numbers = tick.tx.tasks.get_numbers_by_name(row.run, together.tasks)
         stored = tick.tx.tasks.load([TaskRef(row.run, n) for n in numbers.values()])
-        rows = sorted(map(tick.get_current, stored.values()), key=lambda other: together.tasks.index(other.name))
+        rows = sorted(map(tick.tasks.get_current, stored.values()), key=lambda other: together.tasks.index(other.name))
         worker = next((other.worker for other in rows if other.worker), None)
     else:
         active = [
@@ -97,7 +97,7 @@ def _find_affinity_anchor(tick: Tick, row: TaskRow, together: Affinity) -> Attri
             return _get_worker_attribute(tick, active[0].worker, together.by)
         done = (
             other
-            for other in tick.finished
+            for other in tick.tasks.finished
             if other.run == row.run and other.state is TaskState.SUCCEEDED and other.policy.sets_affinity
         )
         worker = next((other.worker for other in done), None) or tick.tx.tasks.find_affinity_worker(row.run)

@@ -62,7 +62,7 @@ _LONG_S = LONG_TASK_DURATION.total_seconds()
 def dispatch_ready_tasks(tick: Tick) -> None:
     """Dispatch as many ready tasks to each task queue as its workers can start."""
     state, ready_queues = tick.state, tick.state.ready_queues
-    state.limits.release(tick.finished, tick.changes.limits)
+    state.limits.release(tick.tasks.finished, tick.changes.limits)
     for condition in {
         state.limits.relaxed_conditions.popleft(): None for _ in range(len(state.limits.relaxed_conditions))
     }:
@@ -252,7 +252,7 @@ class _QueueDispatcher:
             )
             return True
         if boosted_priority is not None:
-            tick.boosted_priorities[row.ref] = boosted_priority
+            tick.attempts.boosted_priorities[row.ref] = boosted_priority
         self._dispatch(ready_queue, row, scheduling_key, worker, seconds)
         return True
 
@@ -283,7 +283,7 @@ class _QueueDispatcher:
             self._skip_task(row)
             return None
         if (row.templated or row.site) and (check_next_spec(tick, row) or check_site_conflict(tick, row)):
-            tick.mark_dirty(row)
+            tick.tasks.mark_dirty(row)
             row.due_at = tick.now  # The timer handler fails the task in the next tick.
             state.schedule_poll(tick.now)
             self._skip_task(row)

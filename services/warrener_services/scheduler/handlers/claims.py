@@ -189,7 +189,7 @@ def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
     due_at = tick.now + RECLAIM_WINDOW
     tick.state.attempts.leases.pop(row.ref, None)
     if row.due_at is None or due_at < row.due_at:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at = due_at
         tick.state.schedule_poll(due_at)
 
@@ -203,7 +203,7 @@ def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
     worker = tick.state.fleet.get(message.worker)
     outlives = worker is not None and worker.jobs_outlive_worker
     if outlives or row.flags:
-        tick.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
+        tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(
         row,
         Transition.GRANT,

@@ -94,7 +94,7 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
     if _must_wait_for_commit(tick, run, command):
         tick.state.schedule_poll(tick.now)
         return False
-    if command.action in _TASK_REOPENING_ACTIONS and tick.finished:
+    if command.action in _TASK_REOPENING_ACTIONS and tick.tasks.finished:
         propagate_task_results(tick)
     if command.action in REOPENING_ACTIONS and run.is_finished:
         return _restart(tick, run, command)
@@ -152,7 +152,7 @@ def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> boo
 
 
 def _defer_command(tick: Tick, command: RunCommand) -> bool:
-    tick.deferred_commands[command.id] = True
+    tick.runs.deferred_commands[command.id] = True
     tick.state.schedule_poll(tick.now)  # Later commands for this run were waiting for this one.
     return False
 
@@ -166,8 +166,8 @@ def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
     stored_run = scratch.runs.get_for_update(run.id)
     if stored_run is not None:
         execute_command(scratch, stored_run, command)
-    tick.planning_cost += scratch.planning_cost
-    tick.evaluation_cost += scratch.evaluation_cost
+    tick.cost.planning += scratch.cost.planning
+    tick.cost.evaluation += scratch.cost.evaluation
     return next((other.problem for other in scratch.changes.commands.audit_entries if other.problem), None)
 
 
@@ -182,8 +182,8 @@ def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 def _must_wait_for_commit(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Return whether a command must wait until this tick's new or reopened tasks of the run are committed."""
     if command.action == "cancel":
-        return run.id in tick.revised_edges or run.id in tick.changes.workers.cleared_crash_counts
-    return run.id in tick.revised_edges or run.id in tick.expanded
+        return run.id in tick.runs.revised_edges or run.id in tick.changes.workers.cleared_crash_counts
+    return run.id in tick.runs.revised_edges or run.id in tick.runs.expanded
 
 
 def _needs_chunked_reopen(run: RunRow, command: RunCommand) -> bool:
@@ -279,7 +279,7 @@ def _list_cancellable_tasks(tick: Tick, run: RunRow, limit: int) -> tuple[list[T
     )
     if not is_complete:
         tick.state.schedule_poll(tick.now)
-    return tick.list_cancellable_tasks(run, stored, limit), is_complete
+    return tick.tasks.list_cancellable(run, stored, limit), is_complete
 
 
 def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -434,7 +434,7 @@ def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if run.state == RunState.RUNNING and run.paused_at is None:
         # An earlier tick has copied the results and released the first batch of tasks.
         return release_held_tasks(tick, run)
-    rows = {row.name: tick.get_current(row) for row in tick.tx.tasks.list_by_run(run.id)}
+    rows = {row.name: tick.tasks.get_current(row) for row in tick.tx.tasks.list_by_run(run.id)}
     if len(rows) < run.tasks:
         return False  # Some of the run's tasks are not in the database yet.
     for name, output in json.loads(command.detail or "{}")["done"].items():
@@ -480,7 +480,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             revise_run(tick, run, graph, revision, rerun, overrides=overrides)
     else:
         if revision is not None:
-            tick.mark_dirty(row)  # This makes the graph use this row object instead of loading a copy.
+            tick.tasks.mark_dirty(row)  # This makes the graph use this row object instead of loading a copy.
             revise_run(tick, run, load_run_graph(tick, run), revision)
         if run.final_task_count is not None and row.policy.is_finally:
             run.final_task_count = run.final_task_count - 1 or None
@@ -524,9 +524,9 @@ def _get_named_task(tick: Tick, run: RunRow, command: RunCommand) -> TaskRow:
         InvalidStateError: If the run has no such task.
     """
     (name,) = json.loads(command.detail or "{}")["tasks"]
-    recent = [row for row in tick.list_changed_in_run(run.id) if row.name == name]
+    recent = [row for row in tick.tasks.list_changed_in_run(run.id) if row.name == name]
     stored = [TaskRef(run.id, n) for n in tick.tx.tasks.get_numbers_by_name(run.id, [name]).values()]
-    for row in (*recent, *map(tick.get_current, tick.tx.tasks.load(stored).values())):
+    for row in (*recent, *map(tick.tasks.get_current, tick.tx.tasks.load(stored).values())):
         return row
     raise InvalidStateError(f"it has no task {name}")
 
@@ -567,7 +567,7 @@ def _withdraw_reopening(tick: Tick, run: RunRow, cancel: RunCommand) -> bool:
     _reject_earlier_restarts(tick, run, cancel)
     rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.state = apply_transition(row.state, Transition.CANCEL)
         row.cause, row.message, row.finished_at = FailureCause.CANCELLED, _WITHDRAWN_MESSAGE, tick.now
     if is_complete:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -54,7 +53,7 @@ def handle_wakeups(tick: Tick) -> None:
         tick.current_row = ref = TaskRef(wakeup.run, wakeup.n)
         if state.quarantine.holds(ref, tick.now) or ref in tick.tx.tasks.unreadable or not tick.owns(wakeup.shard):
             continue
-        row = tick.get_current(rows[ref]) if ref in rows else None
+        row = tick.tasks.get_current(rows[ref]) if ref in rows else None
         if row is not None and not tick.cpu.allows(row):
             is_postponed = True
             continue
@@ -155,7 +154,7 @@ _NON_URGENT_ITEM_TYPES = (InboxItemType.RUNS, InboxItemType.EVENTS)
 def notify_event_processor(tick: Tick) -> bool:
     """Write a tick's final inbox items, and return whether the event processor should be woken."""
     tick.cpu.next_phase()
-    for row in tick.new_tasks:
+    for row in tick.tasks.new.values():
         if row.templated:
             announce_expected_datasets(tick, row)
     occurrences = [
@@ -186,7 +185,7 @@ def notify_event_processor(tick: Tick) -> bool:
 
 def _iter_stopped_leader_keys(tick: Tick) -> Iterator[str]:
     """Yield the cache keys whose leaders were held back or lost their attempt, so that followers can take over."""
-    for change in tick.changed:
+    for change in tick.tasks.changed.values():
         row, state = change.row, change.row.wait_state
         if state.leader_ticket is None or state.cache_key is None:
             continue

@@ -172,7 +172,7 @@ def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence
     """
     stored = tick.tx.tasks.load([instance.task for instance in instances])
     for instance in instances:
-        row = tick.get_current(stored[instance.task]) if instance.task in stored else None
+        row = tick.tasks.get_current(stored[instance.task]) if instance.task in stored else None
         if (
             row is None
             or row.attempt != instance.attempt

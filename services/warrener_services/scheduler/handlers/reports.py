@@ -6,7 +6,7 @@ import json
 from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef, WorkerName, get_run_shard
+from warrener.core.ids import WorkerName, get_run_shard
 from warrener.core.json_utils import Json
 from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.run_states import RunState
@@ -178,7 +178,7 @@ def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> 
     # If two tasks abort the run, a `failed` outcome wins.
     if run.outcome != RunState.FAILED or row.policy.is_finally:
         run.outcome = abort_on.outcome
-    tick.set_flag(row, TaskFlag.ABORTED_RUN)
+    tick.tasks.set_flag(row, TaskFlag.ABORTED_RUN)
     request_halt(tick, run, f"{row.name} aborted the run with exit code {code}", include_running=True)
     return True
 
@@ -238,7 +238,11 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
     """
     rows = tick.tx.tasks.load([report.task for report in reports])
     for report in reports:
-        row = tick.get_changed(report.task) or tick.state.attempts.in_flight.get(report.task) or rows.get(report.task)
+        row = (
+            tick.tasks.get_changed(report.task)
+            or tick.state.attempts.in_flight.get(report.task)
+            or rows.get(report.task)
+        )
         duplicate = row is not None and _was_applied(row, report)
         before_restore = was_granted(tick.config.keys.previous_claim_keys, report, message.worker, message.instance_id)
         granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.instance_id)
@@ -324,7 +328,7 @@ def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
     if known is not None and (known.fraction, known.message) == (reported.fraction, reported.message):
         return
     tick.state.attempts.progress[row.ref] = current = _to_known_progress(tick, reported)
-    tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
+    tick.attempts.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
     tick.outbox.add_event_field(row, "progress", _serialize_progress(current))
     tick.outbox.add_task_event(row)
 
@@ -338,7 +342,7 @@ def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     )
     used = None if report.usage is None else report.usage.model_dump_json(exclude_defaults=True)
     progress = None if last_known is None else _serialize_progress(last_known.model_copy(update={"ends_at": None}))
-    tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, used, progress)
+    tick.attempts.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, used, progress)
     if used is not None:
         tick.outbox.add_event_field(row, "usage", used)
 
@@ -365,19 +369,8 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
     rows = tick.tx.tasks.load(list(dict.fromkeys(uncached))) if uncached else {}
     for chunk in message.chunks:
         tick.owns(get_run_shard(chunk.run))
-        row = known.get(chunk.task) or tick.get_changed(chunk.task) or rows.get(chunk.task)
+        row = known.get(chunk.task) or tick.tasks.get_changed(chunk.task) or rows.get(chunk.task)
         if row is not None and row.attempt == chunk.attempt and verify_attempt_token(tick, row, message.worker, chunk):
-            _save_log_chunk(
-                tick, LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at)
+            tick.attempts.save_log_chunk(
+                LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at)
             )
-
-
-def _save_log_chunk(tick: Tick, chunk: LogChunkRow) -> None:
-    """Save a log chunk. If several start at the same offset, keep the longest.
-
-    A restarted worker may split the same output into different chunks.
-    """
-    key = (TaskRef(chunk.run, chunk.n), chunk.attempt, chunk.stream, chunk.start)
-    known = tick.log_chunks.get(key)
-    if known is None or len(known.text) < len(chunk.text):
-        tick.log_chunks[key] = chunk

@@ -114,7 +114,7 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
         definition = WorkflowDefinition.parse_json(text)
         problems = deployment_problems(tick, definition)
     except InvalidWorkflowError as error:
-        tick.planning_cost += _COST_PER_CHARACTER * len(text)
+        tick.cost.planning += _COST_PER_CHARACTER * len(text)
         # Only the first result lists all problems. Repeating them for every run would make the reply too large.
         return [
             SubmissionResult(key=run.key, problems=list(error.problems[: None if n == 0 else 1]))
@@ -128,7 +128,7 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
         # Allow twice the usual share, because the next tick has to parse the message again.
         if tick.config.cpu_clock() - parsed_s > 2 * TIER_SHARE_S:
             break
-    tick.planning_cost += _COST_PER_CHARACTER * len(text) + planner.cost
+    tick.cost.planning += _COST_PER_CHARACTER * len(text) + planner.cost
     if any(result.new and result.run for result in results):
         tick.runs.save_definition(definition)
     return results
@@ -137,7 +137,7 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
 def accept_generated_run(tick: Tick, run: RunRow, text: str) -> None:
     """Accept a run that this scheduler has created from a stored definition."""
     tick.runs.add(run)
-    tick.planning_cost += _COST_PER_CHARACTER * len(text)
+    tick.cost.planning += _COST_PER_CHARACTER * len(text)
     if _should_expand_now(tick, run):
         expand_accepted_run(tick, run, text)
 
@@ -213,7 +213,7 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
             _fail_unplannable_run(tick, run, str(error))
         return
     finally:
-        tick.planning_cost += work.cost
+        tick.cost.planning += work.cost
     _start_expansion(tick, run, plan)
 
 

@@ -41,11 +41,11 @@ _RECALL_AFTER = timedelta(seconds=2)
 
 def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
     """Handle a task's expired timer according to the task's state."""
-    row = tick.get_current(loaded)
+    row = tick.tasks.get_current(loaded)
     if row.due_at is None or row.due_at > tick.now:
         return
     if row.run in tick.state.runs.paused and tick.runs.read_many({row.run})[row.run].state in FINAL_RUN_STATES:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at = tick.now + _RECHECK_DELAY  # The run is being reopened in chunks.
         return
     match row.state:
@@ -64,7 +64,7 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
         case TaskState.CANCELLING:
             _handle_due_cancelling(tick, row)
         case _:
-            tick.mark_dirty(row)
+            tick.tasks.mark_dirty(row)
             row.due_at = None
 
 
@@ -97,7 +97,7 @@ def expire_overdue(tick: Tick) -> bool:
 
     This runs before the dispatch pass, so that such tasks never start.
     """
-    overdue, tick.overdue = tick.overdue, {}
+    overdue, tick.tasks.overdue = tick.tasks.overdue, {}
     for row, need in overdue.values():
         if row.state is TaskState.READY:
             _enforce_start_timeout(tick, row, need)
@@ -110,7 +110,7 @@ def _enforce_start_timeout(tick: Tick, row: TaskRow, need: str | None = None) ->
     `need` is the name of the dependency that finished too late, if any.
     """
     if not expire_if_late(tick, row, need):
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at = get_start_deadline(tick, row)
 
 
@@ -181,7 +181,7 @@ def _extend_direct_dispatch(tick: Tick, row: TaskRow) -> bool:
     ends_at = row.dispatched_at + tick.config.dispatch_timeout
     if ends_at <= tick.now:
         return False
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     row.due_at = min(ends_at, tick.now + HEARTBEAT_OVERDUE_AFTER)
     return True
 
@@ -194,7 +194,7 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
         record_silence(tick, row.attempt_ref)
         if not is_holder_dead(tick, row) or not record_worker_crash(tick, row):
             requeue(tick, row)
-            tick.runs_with_lost_attempts.add(row.run)
+            tick.attempts.runs_with_losses.add(row.run)
     elif policy.on_lost == "fail":
         tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=_format_lost_message(row))
     elif row.state is TaskState.RUNNING:
@@ -205,7 +205,7 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
             message=f"{_format_lost_message(row)}; {_HELD_MESSAGES[policy.on_lost]}",
         )
     else:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at, row.message = None, f"{_format_lost_message(row)}; {_HELD_MESSAGES[policy.on_lost]}"
 
 
@@ -224,7 +224,7 @@ def _persist_extended_lease(tick: Tick, row: TaskRow) -> bool:
     lease = tick.state.attempts.leases.get(row.ref)
     if lease is None or lease <= tick.now:
         return False
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     row.due_at = lease
     return True
 
@@ -243,7 +243,7 @@ def _postpone_for_broker_outage(tick: Tick, row: TaskRow) -> bool:
         if row.state is not TaskState.DISPATCHED and worker is not None and worker.last_heartbeat_at >= reconnected_at:
             # The worker has reconnected, and its heartbeat would have extended the lease if it still held the attempt.
             return False
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     row.due_at = tick.now + _RECHECK_DELAY
     return True
 

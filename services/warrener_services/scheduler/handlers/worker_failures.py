@@ -139,11 +139,11 @@ def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: Instan
 def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
     """Return the tasks of this scheduler that were held by the same worker instance as this task."""
     assert row.instance_id is not None
-    held_tasks = tick.attempts_of_dead_workers.get(row.instance_id)
+    held_tasks = tick.attempts.of_dead_workers.get(row.instance_id)
     if held_tasks is None:  # Computed once per tick, because an instance may have held thousands of attempts.
         held = {other.ref for other in tick.state.attempts.in_flight.values() if other.instance_id == row.instance_id}
         died = tick.state.crashes.list_tasks(row.instance_id)
-        held_tasks = tick.attempts_of_dead_workers[row.instance_id] = held | died
+        held_tasks = tick.attempts.of_dead_workers[row.instance_id] = held | died
     return held_tasks
 
 

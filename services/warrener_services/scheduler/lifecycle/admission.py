@@ -156,7 +156,7 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
         before: Restart commands with a lower ID are also rejected, even if they are not deferred.
     """
     for command in tick.tx.commands.list_by_run(run.id):
-        is_deferred = command.deferred or command.id in tick.deferred_commands
+        is_deferred = command.deferred or command.id in tick.runs.deferred_commands
         if command.id not in tick.changes.commands.done and (
             is_deferred or (command.id < before and command.action in REOPENING_ACTIONS)
         ):
@@ -173,8 +173,8 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
 def release_deferred_commands(tick: Tick, run: RunRow) -> None:
     """Make the commands that were deferred until a run's admission eligible for execution."""
     for command in tick.tx.commands.list_by_run(run.id):
-        if command.deferred or command.id in tick.deferred_commands:
-            tick.deferred_commands[command.id] = False
+        if command.deferred or command.id in tick.runs.deferred_commands:
+            tick.runs.deferred_commands[command.id] = False
             tick.state.schedule_poll(tick.now)
 
 
@@ -422,7 +422,7 @@ def _shares_slots(tick: Tick, run: RunRow) -> bool:
 
 def _is_awaited_by_task(tick: Tick, run: RunRow) -> bool:
     ref = run.parent_task
-    row = None if ref is None else tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
+    row = None if ref is None else tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
     return row is not None and has_active_child_run(row)
 
 
@@ -504,7 +504,9 @@ class _IdleHolders:
             family.extend(tick.tx.runs.list_active_children(run_id))
         if not (awaited.runs or awaited.times or awaited.datasets):
             return None
-        is_working = any(tick.list_changed_in_run(run_id) for run_id in family) or tick.tx.runs.is_any_working(family)
+        is_working = any(tick.tasks.list_changed_in_run(run_id) for run_id in family) or tick.tx.runs.is_any_working(
+            family
+        )
         return None if is_working else awaited
 
 

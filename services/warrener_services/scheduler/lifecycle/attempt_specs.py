@@ -52,7 +52,7 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, 
             results,
             attempt=attempt,
             param_overrides=overrides,
-            eval_budget=tick.new_evaluation_budget(),
+            eval_budget=tick.cost.new_evaluation_budget(),
         ),
     )
 
@@ -137,12 +137,12 @@ def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
     if not row.templated:
         return row.spec
     key = (row.ref, attempt)
-    if key not in tick.rendered_specs:
+    if key not in tick.attempts.rendered_specs:
         retry = row.policy.retry
         overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
         with tick.cpu.step(row):
-            tick.rendered_specs[key] = render_spec(tick, row, attempt, overrides)
-    return tick.rendered_specs[key]
+            tick.attempts.rendered_specs[key] = render_spec(tick, row, attempt, overrides)
+    return tick.attempts.rendered_specs[key]
 
 
 def _can_grow(row: TaskRow, resource: GrowableResource) -> bool:
@@ -151,5 +151,7 @@ def _can_grow(row: TaskRow, resource: GrowableResource) -> bool:
 
 
 def _list_failures(tick: Tick, row: TaskRow) -> Sequence[FailureNames]:
-    fresh = tick.retried.get(row.ref)  # This attempt failed in the current tick and is not in the database yet.
+    fresh = tick.attempts.retried.get(
+        row.ref
+    )  # This attempt failed in the current tick and is not in the database yet.
     return list_failed_tries(row, [*tick.tx.tasks.list_attempts(row.ref), *([] if fresh is None else [fresh])])

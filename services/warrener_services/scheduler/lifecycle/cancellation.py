@@ -32,7 +32,7 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
         and open_map.row.ended < open_map.row.created
         and find_row_fault(row) is None
     ):
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.cause, row.message, open_map.is_cancelling = FailureCause.CANCELLED, reason, True
         tick.state.maps.mark_pending(row.ref)
         return

@@ -52,7 +52,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
         # An operator has restarted the previous child run. It must finish first, or its cleanup tasks could interfere
         # with the new run.
         _request_cancel(tick, previous, _PARENT_RERUN_REASON)
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at = tick.now + _RECHECK_DELAY
     elif not row.can_resume:
         _create_child_run(tick, row, previous)
@@ -114,7 +114,7 @@ def on_parent_due(tick: Tick, row: TaskRow) -> None:
     child = tick.runs.get_current(loaded)
     if child.state == RunState.SUCCEEDED and not tick.cpu.allows(row):
         return  # The task stays due, so a later tick handles it.
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     # Restore the message, because due tasks are loaded without it.
     row.due_at, row.message = None, _format_child_message(child)
     if child.state == RunState.SUCCEEDED:
@@ -168,7 +168,7 @@ def _get_child_definition(tick: Tick, row: TaskRow, workflow: str) -> WorkflowDe
     task = row.name.partition("[")[0]
     try:
         return WorkflowDefinition.load_stored(text).build_sub_workflow(
-            task, workflow, json.loads(parent.params), get_run_context(parent), tick.new_evaluation_budget()
+            task, workflow, json.loads(parent.params), get_run_context(parent), tick.cost.new_evaluation_budget()
         )
     except InvalidWorkflowError as error:
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {error}") from error
@@ -200,8 +200,8 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     except InvalidWorkflowError as error:
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {error}") from error
     finally:
-        tick.evaluation_cost += planner.cost
-    tick.evaluation_cost += _COST_PER_RUN + _COST_PER_TASK * len(plan.tasks)
+        tick.cost.evaluation += planner.cost
+    tick.cost.evaluation += _COST_PER_RUN + _COST_PER_TASK * len(plan.tasks)
     if (total_tasks := _count_sibling_runs(tick, row) * len(plan.tasks)) > MAX_TOTAL_TASKS:
         message = f"if every enclosing item starts a child run of this size, the run would have {total_tasks:,} tasks"
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message} (limit: {MAX_TOTAL_TASKS:,})")
@@ -229,14 +229,14 @@ def _count_sibling_runs(tick: Tick, row: TaskRow) -> int:
         if run is None or run.parent_task is None or number > MAX_TOTAL_TASKS:
             return number
         parent_tasks = tick.tx.tasks.load([run.parent_task])
-        current = tick.get_current(*parent_tasks.values())
+        current = tick.tasks.get_current(*parent_tasks.values())
 
 
 def finish_parent_task(tick: Tick, child: RunRow) -> None:
     """Finish the parent task of a finished child run, or retry that task if its retry policy allows."""
     ref = child.parent_task
     assert ref is not None
-    row = tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
+    row = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
     if row is None or row.child_run != child.id:
         return  # The task is no longer waiting for this child run.
     # Like any other task, it succeeds if its work was done before the cancellation took effect.
@@ -267,7 +267,7 @@ def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
     """
     has_templates = row.policy.repeats or row.policy.uses_events
     if has_templates and not tick.cpu.allows(row):
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at = tick.now
         return
     with tick.cpu.step(row):
@@ -281,7 +281,7 @@ def _collect_child_outputs(tick: Tick, child: RunRow) -> str:
     if tick.tx.tasks.get_output_length(child.id) > MAX_OUTPUT_BYTES:
         return dump_json({"run": child.id})  # Avoid loading the outputs at all.
     rows = {row.ref: row for row in tick.tx.tasks.list_by_run(child.id, collapse_maps=True)}
-    rows |= {row.ref: row for row in tick.finished if row.run == child.id and row.parent is None}
+    rows |= {row.ref: row for row in tick.tasks.finished if row.run == child.id and row.parent is None}
     numbers = {row.name: row.n for row in rows.values() if row.state is TaskState.SUCCEEDED}
     try:
         results = tick.get_upstream_results(child.id, {"task_numbers": numbers})
@@ -309,7 +309,7 @@ def halt_child(tick: Tick, row: TaskRow, reason: str | None) -> None:
 
 def _cancel_when_child_ends(tick: Tick, row: TaskRow, child: RunRow) -> None:
     """Make a deferred task wait only for the end of its child run, and count as cancelled then."""
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     row.wait_type, row.child_run = None, child.id
     row.cause, row.message = FailureCause.CANCELLED, _format_child_message(child)
 

@@ -17,7 +17,5 @@ def fail_if_corrupt(tick: Tick, row: TaskRow) -> bool:
     was_active = is_active(row)
     tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=f"its database row is corrupt: {fault}")
     if was_active:  # The corrupt row may no longer show which groups it was counted in, so recount all of them.
-        tick.state.runs.throttles.pop(row.run, None)
-        tick.get_throttle(row.run)
-        tick.unthrottled_runs.add(row.run)
+        tick.throttles.recount(row.run)
     return True

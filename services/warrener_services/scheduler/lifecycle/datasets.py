@@ -41,7 +41,7 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
         path = f"{product['dataset'].partition('/')[0]}/{ANY_KEY}"
         if tick.cpu.allows(row):
             with tick.cpu.step(row), suppress(ValueError):
-                budget = RenderBudget(eval_budget=tick.new_evaluation_budget())
+                budget = RenderBudget(eval_budget=tick.cost.new_evaluation_budget())
                 path = render_line(
                     compile_template(product["dataset"]), build_context(unresolved_spec, {}), budget, "dataset"
                 )
@@ -83,7 +83,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             "output": json.loads(output),
             "attempt": row.attempt,
         }
-        root, budget = list_run_ancestry(tick, row.run)[-1], RenderBudget(eval_budget=tick.new_evaluation_budget())
+        root, budget = list_run_ancestry(tick, row.run)[-1], RenderBudget(eval_budget=tick.cost.new_evaluation_budget())
         producer = {
             "by": f"workflow {root.workflow}",
             "run": row.run,

@@ -104,7 +104,7 @@ def stop_external_job(tick: Tick, row: TaskRow) -> bool:
     if row.wait_type is not WaitType.CALLBACK or row.wait_state.external_job_id is None:
         return False
     if row.cause != FailureCause.CANCELLED:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.cause = FailureCause.CANCELLED
         tick.add_inbox_item(InboxItemType.STOP, format_task_key(row.ref))
     return True

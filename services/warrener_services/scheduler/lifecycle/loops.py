@@ -40,7 +40,7 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
     try:
         results = tick.get_upstream_results(row.run, unresolved_spec)
         done = done or evaluate_until(
-            unresolved_spec, results, json.loads(output), eval_budget=tick.new_evaluation_budget()
+            unresolved_spec, results, json.loads(output), eval_budget=tick.cost.new_evaluation_budget()
         )
     except TaskFailedError as error:
         problem = str(error)
@@ -83,5 +83,5 @@ def _start_next_iteration(tick: Tick, row: TaskRow, repeat: Mapping[str, Json], 
 def _set_iteration(tick: Tick, row: TaskRow, variables: Mapping[str, Json]) -> None:
     """Store the template variables of a task's next iteration, which starts without any checkpoint."""
     stored = json.loads(row.spec)
-    tick.replace_spec(row, dump_json({**stored, "item": {**stored["item"], **variables}}), templated=True)
-    tick.reset_resume_point(row)
+    tick.tasks.replace_spec(row, dump_json({**stored, "item": {**stored["item"], **variables}}), templated=True)
+    tick.tasks.reset_resume_point(row)

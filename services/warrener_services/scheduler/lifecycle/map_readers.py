@@ -84,7 +84,7 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         parent=map_task.n,
         owner=map_task.owner,
     )
-    tick.insert(row)
+    tick.tasks.insert(row)
     tick.make_ready(row, Transition.NEEDS_MET)
 
 
@@ -95,7 +95,7 @@ def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemsSpec
     context = build_context(template.unresolved_spec, template.upstream_results)
     try:
         path = compile_template(fields[field]).render(
-            context, RenderBudget(tick.new_evaluation_budget(), _MAX_PATH_LENGTH)
+            context, RenderBudget(tick.cost.new_evaluation_budget(), _MAX_PATH_LENGTH)
         )
         max_lines = min(MAX_ITEM_FILE_LINES, fields.get("max_items", 1_000) * fields.get("batch", 1))
         return ReadItemsSpec(read=path, is_json=field == "json_lines", max_items=max_lines)
@@ -125,7 +125,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     else:
         tick.record_attempt(row, Transition.REPEAT, None, f"{after.item_count:,} lines read so far")
         tick.transition(row, Transition.REPEAT, due_at=None, cause=None, message=None)
-    tick.replace_spec(row, dump_json(after.to_payload()), templated=False)
+    tick.tasks.replace_spec(row, dump_json(after.to_payload()), templated=False)
     if not after.is_complete:
         tick.make_ready(row, Transition.NEEDS_MET)
 
@@ -172,7 +172,7 @@ def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
         raise TaskFailedError(
             FailureCause.ERROR, f"its items cannot be read: {reader.message or f'{reader.name} was stopped'}"
         )
-    tick.evaluation_cost += _COST_PER_LINE * request.item_count + _COST_PER_BYTE * request.item_bytes
+    tick.cost.evaluation += _COST_PER_LINE * request.item_count + _COST_PER_BYTE * request.item_bytes
     pages = (
         tick.tx.maps.get_item_chunk(reader.ref, first) for first in sorted(tick.tx.maps.list_chunk_starts(reader.ref))
     )

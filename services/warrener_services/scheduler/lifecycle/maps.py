@@ -81,8 +81,8 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
         TaskFailedError: With cause `TEMPLATE`, if the items cannot be computed.
     """
     run = tick.runs.get_for_update(row.run)
-    if run is None or run.state == RunState.ACCEPTED or run.id in tick.revised_edges:
-        tick.mark_dirty(row)
+    if run is None or run.state == RunState.ACCEPTED or run.id in tick.runs.revised_edges:
+        tick.tasks.mark_dirty(row)
         row.due_at = tick.now + _EXPANSION_WAIT
         return
     fields = unresolved_spec["for_each"]
@@ -102,7 +102,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
 
 def _compute_items_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], context: dict[str, Json]) -> None:
     try:
-        items = resolve_items(fields, context, RenderBudget(tick.new_evaluation_budget(), MAX_ITEMS_CHARS))
+        items = resolve_items(fields, context, RenderBudget(tick.cost.new_evaluation_budget(), MAX_ITEMS_CHARS))
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', for_each: {problem}") from problem
     save_items(tick, row.run, row.n, chunk_items(items))
@@ -125,7 +125,7 @@ def _get_next_task_number(tick: Tick, run: RunId) -> int:
 
 
 def _register_map(tick: Tick, active_map: ActiveMap) -> None:
-    tick.save_map(active_map.row, is_new=True)
+    tick.maps.save(active_map.row, is_new=True)
     tick.state.maps.add(active_map)
 
 
@@ -134,14 +134,14 @@ def _wait_for_items(tick: Tick, row: TaskRow) -> None:
         tick.transition(row, Transition.DEFER, due_at=None)
     tick.state.maps.mark_pending(row.ref)
     if row.fanout:
-        tick.opened_maps.append(row)
+        tick.maps.opened.append(row)
 
 
 def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> None:
     """Store a map's item list, replacing any previous list."""
     rows = [MapItemsRow(run, n, first, text) for first, text in chunks]
     removed = {*tick.tx.maps.list_chunk_starts(TaskRef(run, n))} - {row.first for row in rows}
-    if tick.get_changed(TaskRef(run, n)) is not None:  # This tick may already have saved a different list.
+    if tick.tasks.get_changed(TaskRef(run, n)) is not None:  # This tick may already have saved a different list.
         tick.changes.maps.new_items[:] = [
             chunk for chunk in tick.changes.maps.new_items if chunk.n != n or chunk.run != run
         ]
@@ -159,7 +159,7 @@ def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
     """
     if get_map_row(tick, followed) is not None:
         return False
-    upstream = tick.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
+    upstream = tick.tasks.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
     if upstream.state is TaskState.SKIPPED:
         tick.transition(row, Transition.SKIP, cause=SkipReason.NEED, message=f"{upstream.name} was skipped")
     elif upstream.state is not TaskState.SUCCEEDED:
@@ -181,7 +181,7 @@ def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
     """
     if (active_map := get_map_row(tick, followed)) is not None:
         return active_map.size
-    upstream = tick.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
+    upstream = tick.tasks.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
     if upstream.output != "[]":
         message = f"{upstream.name} was skipped manually, so it has no items to iterate over; rerun that task"
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message}")
@@ -197,7 +197,7 @@ def get_map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
 def get_cached_map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
     """Return a map's row without a database query, if the map is open or this tick has changed it."""
     active_map = tick.state.maps.get(ref)
-    return active_map.row if active_map is not None else tick.get_changed_map(ref)
+    return active_map.row if active_map is not None else tick.maps.get_changed(ref)
 
 
 def counts_as_failed(item: TaskRow) -> bool:
@@ -211,7 +211,7 @@ def record_item_end(tick: Tick, row: TaskRow) -> None:
     if active_map is not None:
         active_map.row.ended += 1
         active_map.row.failed += counts_as_failed(row)
-        tick.save_map(active_map.row)
+        tick.maps.save(active_map.row)
         tick.state.maps.mark_pending(active_map.row.ref)
 
 
@@ -227,7 +227,7 @@ def reopen_item(tick: Tick, row: TaskRow) -> None:
     if active_map is not None:
         active_map.row.ended -= 1
         active_map.row.failed -= counts_as_failed(row)
-        tick.save_map(active_map.row)
+        tick.maps.save(active_map.row)
 
 
 def close_map(tick: Tick, ref: TaskRef) -> None:
@@ -235,14 +235,14 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
     active_map = tick.state.maps.remove(ref)
     if active_map is not None:
         active_map.row.is_open = False
-        tick.save_map(active_map.row)
+        tick.maps.save(active_map.row)
         tick.state.maps.mark_all_pending(ref.run)  # Other maps may be following this one.
 
 
 def discard_items(tick: Tick, row: TaskRow) -> None:
     """Discard the previous items of a task that was rerun and finished without items, or that is no longer a map."""
     if row.for_each and (old := get_map_row(tick, row.ref)) is not None:
-        tick.save_map(MapRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
+        tick.maps.save(MapRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
 
 def reopen_map(tick: Tick, row: MapRow, retried: int, failed: int) -> None:
@@ -253,14 +253,14 @@ def reopen_map(tick: Tick, row: MapRow, retried: int, failed: int) -> None:
     if not row.size:
         return  # The map has no list yet, and computes one when it starts.
     row.ended, row.failed, row.is_open = row.created - retried, failed, True
-    tick.save_map(row)
+    tick.maps.save(row)
     tick.state.maps.add(ActiveMap(row))
 
 
 def advance_maps(tick: Tick) -> None:
     """Start more items of the pending maps, or finish them. Work that does not fit in this tick is postponed."""
     postponed: list[TaskRef] = []
-    while not (tick.is_full or tick.is_over_budget) and (active_map := tick.state.maps.pop_pending()) is not None:
+    while not (tick.is_full or tick.cost.is_over_budget) and (active_map := tick.state.maps.pop_pending()) is not None:
         run = tick.runs.get_for_update(active_map.row.run)
         if (
             run is None
@@ -268,16 +268,16 @@ def advance_maps(tick: Tick) -> None:
             or (run.paused_at is not None and not active_map.is_cancelling)
         ):
             continue
-        if run.id in tick.revised_edges:
-            tick.postponed_maps.add(active_map.row.ref)  # Wait until the revised dependencies are committed.
+        if run.id in tick.runs.revised_edges:
+            tick.maps.postponed.add(active_map.row.ref)  # Wait until the revised dependencies are committed.
         elif tick.cpu.allows(run):
             with tick.cpu.step(run):
                 _advance_map(tick, active_map, run)
         else:
             postponed.append(active_map.row.ref)
-    for ref in tick.postponed_maps:
+    for ref in tick.maps.postponed:
         tick.state.maps.mark_pending(ref)
-    tick.postponed_maps.clear()
+    tick.maps.postponed.clear()
     if tick.state.maps:
         tick.state.schedule_poll(tick.now)
     tick.state.maps.mark_pending_first(postponed)
@@ -286,7 +286,7 @@ def advance_maps(tick: Tick) -> None:
 def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     """Start more items of a map, or finish the map."""
     template = active_map.template or _load_item_template(tick, active_map)
-    task = tick.get_changed(active_map.row.ref)
+    task = tick.tasks.get_changed(active_map.row.ref)
     if template is None or (task is not None and (task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING)):
         return  # A map that is being rerun may finish before it starts again.
     if active_map.is_cancelling:
@@ -312,15 +312,15 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
 def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run: RunRow) -> None:
     """Start a map's reader, or, once the reader has finished, open the map with the lines that it read."""
     stored = tick.tx.tasks.load([row.ref, row.reader])
-    task = tick.get_current(stored[row.ref])
-    tick.save_map(row, is_new=True)  # Write the whole row, because its first task number changes.
+    task = tick.tasks.get_current(stored[row.ref])
+    tick.maps.save(row, is_new=True)  # Write the whole row, because its first task number changes.
     try:
         if not row.created:
             start_reader(tick, template, n := _get_next_task_number(tick, run.id))
             row.first, row.created = n, 1
             _add_to_run_counts(tick, run, row, 1)
-        elif row.ended and tick.get_changed(row.reader) is not None:
-            tick.postponed_maps.add(row.ref)  # Wait until the last page is committed.
+        elif row.ended and tick.tasks.get_changed(row.reader) is not None:
+            tick.maps.postponed.add(row.ref)  # Wait until the last page is committed.
         elif row.ended:
             save_items(tick, run.id, row.reader.n, ())
             fields = {**template.unresolved_spec["for_each"], "over": collect_lines(tick, stored[row.reader])}
@@ -339,13 +339,13 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     # Items beyond the throttle's capacity would only wait, and each would need a task row.
     number = min(
         count_startable_items(row, active_map.policy, is_queue_short=is_short),
-        tick.get_throttle_capacity(template.task),
+        tick.throttles.get_capacity(template.task),
     )
     started = 0
     while started < number and _load_next_items(tick, active_map):
         # Check the budget for every item, because an item may be a whole sub-workflow.
-        if tick.is_full or tick.is_over_budget or (started and not tick.cpu.allows(run)):
-            tick.postponed_maps.add(row.ref)
+        if tick.is_full or tick.cost.is_over_budget or (started and not tick.cpu.allows(run)):
+            tick.maps.postponed.add(row.ref)
             break
         _start_item(tick, active_map, template, active_map.items[row.created - active_map.items_offset])
         started += 1
@@ -359,7 +359,7 @@ def _add_to_run_counts(tick: Tick, run: RunRow, row: MapRow, started: int) -> No
     run.tasks += started
     run.unfinished += started
     tick.runs.mark_dirty(run)
-    tick.save_map(row)
+    tick.maps.save(row)
 
 
 def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> bool:
@@ -374,14 +374,14 @@ def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemT
         return True  # The followed map is being rerun on its own, and currently has no list.
     indexes = range(row.created, min(followed.created, row.created + MAX_ITEMS_PER_TICK))
     refs = [TaskRef(run.id, followed.first + index) for index in indexes]
-    stored = tick.tx.tasks.load([ref for ref in refs if tick.get_changed(ref) is None])
+    stored = tick.tx.tasks.load([ref for ref in refs if tick.tasks.get_changed(ref) is None])
     started = 0
     for ref in refs:
-        if tick.is_full or tick.is_over_budget or not _load_next_items(tick, active_map, fields["first"]):
+        if tick.is_full or tick.cost.is_over_budget or not _load_next_items(tick, active_map, fields["first"]):
             break
         if started and not tick.cpu.allows(run):
             break
-        upstream = tick.get_changed(ref) or tick.get_current(stored[ref])
+        upstream = tick.tasks.get_changed(ref) or tick.tasks.get_current(stored[ref])
         _start_following_item(
             tick, active_map, template, active_map.items[row.created - active_map.items_offset], upstream
         )
@@ -389,7 +389,7 @@ def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemT
     if started:
         _add_to_run_counts(tick, run, row, started)
     if started < len(refs):
-        tick.postponed_maps.add(row.ref)
+        tick.maps.postponed.add(row.ref)
     elif row.created < followed.created:
         tick.state.maps.mark_pending(row.ref)
     return not followed.is_open and row.created >= followed.created
@@ -403,15 +403,15 @@ def _start_following_item(
     _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_item=upstream.n))
     row.unmet_needs = 1
     active_map.row.created += 1
-    tick.insert(row)
+    tick.tasks.insert(row)
     tick.changes.tasks.new_needs.append((row.run, upstream.n, row.n, None))
     if upstream.state in FINAL_TASK_STATES:
-        tick.finished_upstream_items.append((upstream, row))
+        tick.maps.finished_upstream_items.append((upstream, row))
         return
-    tick.following_items[upstream.ref].append(row)
+    tick.maps.following_items[upstream.ref].append(row)
     if not upstream.fanout:  # The upstream item started before a revision added this map.
         upstream.fanout = 1
-        tick.replace_spec(upstream, upstream.spec, templated=upstream.templated)
+        tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 
 
 def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str) -> TaskRow:
@@ -447,7 +447,7 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str)
 def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | None:
     """Load the data shared by a map's items, or return None if the map is waiting, finished or quarantined."""
     stored = tick.tx.tasks.load([active_map.row.ref]).values()
-    task = next(map(tick.get_current, tick.state.filter_valid_tasks(list(stored), tick.now)), None)
+    task = next(map(tick.tasks.get_current, tick.state.filter_valid_tasks(list(stored), tick.now)), None)
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
         return None
     unresolved_spec = parse_unresolved_spec(task)
@@ -481,7 +481,7 @@ def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None =
         # The database may still hold the previous list.
         is_new = any((chunk.run, chunk.n) == ref for chunk in tick.changes.maps.new_items)
         if is_new or (chunk := tick.tx.maps.get_item_chunk(ref, row.created)) is None:
-            tick.postponed_maps.add(row.ref)
+            tick.maps.postponed.add(row.ref)
             return False
         active_map.items_offset, active_map.items = chunk.first, parse_item_chunk(chunk.items)
     return row.created < active_map.items_offset + len(active_map.items)
@@ -494,12 +494,12 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
     named = {fields["as"]: item}
     row = _build_item_row(active_map, template, f"{map_task.name}[{index}]")
     active_map.row.created += 1
-    tick.insert(row)
+    tick.tasks.insert(row)
     try:
         context = build_context(unresolved_spec, template.upstream_results)
-        row.name = f"{map_task.name}[{get_item_key(fields, index, item, context, tick.new_evaluation_budget())}]"
+        row.name = f"{map_task.name}[{get_item_key(fields, index, item, context, tick.cost.new_evaluation_budget())}]"
         if not evaluate_when(
-            unresolved_spec, template.upstream_results, named, eval_budget=tick.new_evaluation_budget()
+            unresolved_spec, template.upstream_results, named, eval_budget=tick.cost.new_evaluation_budget()
         ):
             tick.transition(
                 row, Transition.SKIP, cause=SkipReason.WHEN, message=f"its `when` condition is false: {fields['when']}"
@@ -507,11 +507,13 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             return
         if "item_data" in unresolved_spec:
             _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
-            tick.unstarted_items.append(row)
+            tick.maps.unstarted_items.append(row)
             return
         row.spec = serialize_spec(
             row,
-            resolve_spec(unresolved_spec, template.upstream_results, named, eval_budget=tick.new_evaluation_budget()),
+            resolve_spec(
+                unresolved_spec, template.upstream_results, named, eval_budget=tick.cost.new_evaluation_budget()
+            ),
         )
         if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
             _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
@@ -528,13 +530,15 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
     """Give a new item a spec with unrendered templates, and charge for its size, since parameters can be large."""
     row.spec, row.templated = dump_json(spec), True
-    tick.evaluation_cost += _COST_PER_BYTE * len(row.spec)
+    tick.cost.evaluation += _COST_PER_BYTE * len(row.spec)
 
 
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:
     """Finish a map whose items have all finished."""
     row = active_map.row
-    task = tick.get_current(tick.tx.tasks.load([row.ref])[row.ref])  # The row in `template.task` may be out of date.
+    task = tick.tasks.get_current(
+        tick.tx.tasks.load([row.ref])[row.ref]
+    )  # The row in `template.task` may be out of date.
     if active_map.is_cancelling:
         tick.transition(task, Transition.CANCEL)
         return
@@ -556,7 +560,7 @@ def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate)
     if (n := template.unresolved_spec["for_each"].get("of")) is None:
         return None
     ref = TaskRef(run, n)
-    followed = tick.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
+    followed = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
     return (
         followed
         if followed.state in FINAL_TASK_STATES and evaluate_edge(ON_EACH, followed.state) is EdgeVerdict.BROKEN
@@ -567,6 +571,6 @@ def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate)
 def _cancel_items(tick: Tick, active_map: ActiveMap) -> None:
     """Cancel the unfinished items of a fail-fast map."""
     for stored in tick.tx.tasks.list_open_items(active_map.row.ref, _CANCEL_BATCH_SIZE):
-        row = tick.get_current(stored)
+        row = tick.tasks.get_current(stored)
         if row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
             cancel_task(tick, row, "another item failed, and the map is set to fail fast")

@@ -24,9 +24,9 @@ _BATCH_SIZE = 2_000
 
 def release_throttled_tasks(tick: Tick, start_task: Callable[[Tick, TaskRow], None]) -> None:
     """Release the held tasks of throttled runs that now have capacity. `start_task` starts sub-workflow tasks."""
-    while tick.unthrottled_runs:
+    while tick.throttles.freed_runs:
         # Release child runs before their parents.
-        freed, tick.unthrottled_runs = sorted(tick.unthrottled_runs, key=get_creation_key, reverse=True), set()
+        freed, tick.throttles.freed_runs = sorted(tick.throttles.freed_runs, key=get_creation_key, reverse=True), set()
         for run in freed:
             _release_run(tick, run, start_task)
 
@@ -34,19 +34,20 @@ def release_throttled_tasks(tick: Tick, start_task: Callable[[Tick, TaskRow], No
 def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], None]) -> None:
     throttle = tick.state.runs.throttles.get(run)
     tick.state.maps.mark_all_pending(run)
-    if throttle is None or tick.get_run_capacity(run) < 1:
+    if throttle is None or tick.throttles.get_run_capacity(run) < 1:
         return
     for inner in [*throttle.borrowers]:
-        if tick.get_run_capacity(run) < 1:
+        if tick.throttles.get_run_capacity(run) < 1:
             return
         del throttle.borrowers[inner]
         _release_run(tick, inner, start_task)
     if run in tick.state.runs.paused:
         return
     for row in map(
-        tick.get_current, (*tick.tx.tasks.list_held(run, _BATCH_SIZE, throttle.full_groups), *tick.held[run])
+        tick.tasks.get_current,
+        (*tick.tx.tasks.list_held(run, _BATCH_SIZE, throttle.full_groups), *tick.throttles.held[run]),
     ):
-        if not _is_held(row) or fail_if_corrupt(tick, row) or tick.get_throttle_capacity(row) < 1:
+        if not _is_held(row) or fail_if_corrupt(tick, row) or tick.throttles.get_capacity(row) < 1:
             continue
         if row.kind == TaskKind.WORKFLOW:
             start_task(tick, row)
@@ -63,7 +64,7 @@ def release_task(tick: Tick, row: TaskRow) -> None:
     if not _is_held(row) or fail_if_corrupt(tick, row):
         return
     if row.kind == TaskKind.WORKFLOW:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at = tick.now
         tick.state.schedule_poll(tick.now)
     else:
@@ -81,7 +82,7 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
     read = partial(tick.tx.tasks.list_ready_by_run, run.id, _BATCH_SIZE)
     stored, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
     known = [row for row in tick.state.ready_queues.rows.values() if row.run == run.id]
-    for row in {row.ref: row for row in (*known, *map(tick.get_current, stored))}.values():
+    for row in {row.ref: row for row in (*known, *map(tick.tasks.get_current, stored))}.values():
         if row.state is TaskState.READY:
             tick.transition(row, Transition.HOLD, due_at=None)
     return _continue_next_tick(tick, is_done=is_complete)
@@ -105,9 +106,9 @@ def release_held_tasks(tick: Tick, run: RunRow) -> bool:
     throttle = tick.state.runs.throttles.get(run.id)
     read = partial(tick.tx.tasks.list_held, run.id, _BATCH_SIZE, [] if throttle is None else throttle.full_groups)
     found, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
-    stored = [*map(tick.get_current, found)]
+    stored = [*map(tick.tasks.get_current, found)]
     # Include tasks that a pause held earlier in this tick.
-    rows = {row.ref: row for row in (*stored, *tick.list_changed_in_run(run.id))}
+    rows = {row.ref: row for row in (*stored, *tick.tasks.list_changed_in_run(run.id))}
     held = [row for row in rows.values() if _is_held(row)]
     for row in held:
         release_task(tick, row)

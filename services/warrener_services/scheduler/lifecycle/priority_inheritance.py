@@ -32,7 +32,7 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
     ]
     ancestors = [ancestor.id for ancestor in list_run_ancestry(tick, run.id)]
     inherited = tick.tx.events.inherited_urgencies.get([*ancestors, *(format_task_key(row.ref) for row in stored)])
-    for row in map(tick.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
+    for row in map(tick.tasks.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
         urgencies = [
             Urgency(*inherited[name][1:]) for name in (*ancestors, format_task_key(row.ref)) if name in inherited
         ]
@@ -77,4 +77,4 @@ def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -
     )
     if row.state is TaskState.READY:
         tick.update_task(row, scheduling_key=compute_initial_key(tick.state, row))
-    tick.replace_spec(row, row.spec, templated=row.templated)
+    tick.tasks.replace_spec(row, row.spec, templated=row.templated)

@@ -38,7 +38,7 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
             row, Transition.FAIL, cause=FailureCause.LOST, message=f"{message}; it will not be retried automatically"
         )
         return
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     tick.record_attempt(
         row, Transition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
     )

@@ -57,7 +57,8 @@ from warrener_services.scheduler.lifecycle.task_updates import update_item_specs
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
 from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
-from warrener_services.scheduler.tick.tick import OutdatedAdditions, Tick
+from warrener_services.scheduler.tick.runs import OutdatedAdditions
+from warrener_services.scheduler.tick.tick import Tick
 
 _TASK_REFERENCE_PATTERN = re.compile(r"\btasks\s*[.\[]")
 _NO_OVERRIDES: Mapping[int, Callable[[], None]] = {}
@@ -253,16 +254,16 @@ def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
     Raises:
         ValueError: If a row is corrupt. It cannot be left out, because other tasks depend on its contents.
     """
-    rows = {row.n: row for row in tick.list_run_tasks(run.id)}
-    if run.id in tick.revised_edges:  # This tick has revised the run, and the added tasks are not committed yet.
-        rows |= {row.n: row for row in tick.list_changed_in_run(run.id)}
+    rows = {row.n: row for row in tick.tasks.list_by_run(run.id)}
+    if run.id in tick.runs.revised_edges:  # This tick has revised the run, and the added tasks are not committed yet.
+        rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run.id)}
     for row in rows.values():
         if (fault := find_row_fault(row)) is not None:
             raise ValueError(f"the database row of {row.name} is corrupt: {fault}")
     if run.state in FINAL_RUN_STATES:
         for row in rows.values():
             if row.state not in FINAL_TASK_STATES:
-                tick.mark_dirty(row)
+                tick.tasks.mark_dirty(row)
                 row.state = apply_transition(
                     row.state, Transition.CANCEL
                 )  # `tick.transition` would update the run's counts, which already include this task.
@@ -408,7 +409,7 @@ def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]
     text = tick.runs.get_definition(run.digest) if adders and not is_in_parts else None
     added = {} if text is None else group_generated_tasks(json.loads(text))
     if adders := adders & added.keys():
-        tick.outdated_additions.setdefault(run.id, OutdatedAdditions()).adders |= adders
+        tick.runs.outdated_additions.setdefault(run.id, OutdatedAdditions()).adders |= adders
     return {name for adder in adders for name in added[adder]}
 
 
@@ -419,7 +420,7 @@ def _take_in_ended_needs(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[in
         if upstream in rerun or n not in rerun or not is_joining(row) or not _is_need_resolved(tick, need, condition):
             continue
         if row.name in outdated:
-            tick.outdated_additions[run.id].held_back.append((need, condition, row))
+            tick.runs.outdated_additions[run.id].held_back.append((need, condition, row))
         else:
             apply_upstream_result(tick, need, condition, row)
 
@@ -438,7 +439,7 @@ def _reset_resume_points(tick: Tick, graph: RunGraph, rerun: set[int], discarded
     downstream = {n for n in _find_downstream(graph, followers, lambda *_: True) if not _always_resumes(rows[n])}
     for n in sorted(not_retried | downstream):
         if not _is_active(rows[n]):
-            tick.reset_resume_point(rows[n])
+            tick.tasks.reset_resume_point(rows[n])
 
 
 def _always_resumes(row: TaskRow) -> bool:
@@ -574,7 +575,7 @@ def _restore_unresolved_specs(tick: Tick, run: RunRow, rows: Sequence[TaskRow], 
     if definition is None or _TASK_REFERENCE_PATTERN.search(definition) is None:
         return  # No template in the definition refers to another task's result.
     plan = WorkflowDefinition.load_stored(definition).plan(
-        json.loads(run.params), run=get_run_context(run), eval_budget=tick.new_evaluation_budget()
+        json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget()
     )
     plan = tick.prepare_plan(plan.renumber(numbers), late=True)
     tasks = {task.name: task for task in plan.tasks}
@@ -582,7 +583,7 @@ def _restore_unresolved_specs(tick: Tick, run: RunRow, rows: Sequence[TaskRow], 
         task = tasks.get(row.name)
         # A task that had already started when its run was revised keeps its spec.
         if task is not None and task.is_unresolved and task.kind == row.kind and "for_each" not in task.spec:
-            tick.replace_spec(row, task.spec_json, templated=True)
+            tick.tasks.replace_spec(row, task.spec_json, templated=True)
 
 
 def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
@@ -600,11 +601,11 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
     if row.state is not TaskState.WAITING:
         tick.transition(row, Transition.REOPEN)
         reset_wait_clock(tick, row)
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     for name, value in _INITIAL_FIELDS.items():
         setattr(row, name, value)
     row.unmet_needs = unmet
-    tick.set_flag(row, TaskFlag.APPROVED, value=False)
+    tick.tasks.set_flag(row, TaskFlag.APPROVED, value=False)
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
     if row.policy.repeats and not is_reader(row):

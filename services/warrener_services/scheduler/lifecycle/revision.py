@@ -277,7 +277,7 @@ def _update_continuing_tasks(
         else:
             copy_urgency(tick, row, revision.build_task_row(row.name))
         if row.name in reworked:
-            tick.set_flag(row, TaskFlag.OUTDATED)
+            tick.tasks.set_flag(row, TaskFlag.OUTDATED)
         if tick.state.maps.get(row.ref) is not None:
             maps.add(row.n)
     return maps
@@ -377,7 +377,7 @@ def _plan_run(tick: Tick, run: RunRow) -> tuple[WorkflowDefinition, RunPlan]:
     try:
         definition = WorkflowDefinition.load_stored(text)
         return definition, definition.plan(
-            json.loads(run.params), run=get_run_context(run), eval_budget=tick.new_evaluation_budget()
+            json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget()
         )
     except InvalidWorkflowError as error:
         raise InvalidStateError(str(error)) from error
@@ -395,7 +395,7 @@ def _adopt_revision(tick: Tick, run: RunRow, revision: RunRevision) -> None:
 def _insert_tasks(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
     """Add new tasks to a run, and update its counts."""
     for row in rows:
-        tick.insert(row)
+        tick.tasks.insert(row)
         run.tasks += 1
         run.unfinished += 1
 
@@ -410,7 +410,7 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
         discard_items(tick, row)
     source = revision.build_task_row(row.name)
     if row.name in revision.reworked or TaskFlag.OUTDATED in row.flags:
-        tick.reset_resume_point(row)
+        tick.tasks.reset_resume_point(row)
     reset_wait_state(tick, row, task.spec if task.is_unresolved else {})
     if row.state is TaskState.READY:
         # Its position in the ready queue depends on the fields that change.
@@ -419,14 +419,14 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     row.scheduling_key, row.base_urgency = source.scheduling_key, None
     row.flags &= TaskFlag.APPROVED  # The other flags describe work that was done with the old spec.
     row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
-    tick.replace_spec(row, task.spec_json, templated=task.is_unresolved)
+    tick.tasks.replace_spec(row, task.spec_json, templated=task.is_unresolved)
 
 
 def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) -> None:
     """Write the new and changed dependency edges, and delete the removed ones."""
     old, new = {edge[:2]: edge[2] for edge in before.needs}, {edge[:2]: edge[2] for edge in after.needs}
     # This is the second revision in this tick. `before` has the committed edges, so drop the first revision's changes.
-    if run.id in tick.revised_edges:
+    if run.id in tick.runs.revised_edges:
         tick.changes.tasks.removed_needs[:] = [edge for edge in tick.changes.tasks.removed_needs if edge[0] != run.id]
         tick.changes.tasks.revised_needs[:] = [edge for edge in tick.changes.tasks.revised_needs if edge[0] != run.id]
     tick.changes.tasks.removed_needs.extend((run.id, *edge) for edge in old.keys() - new.keys())
@@ -436,15 +436,15 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
     followers: dict[int, list[tuple[str | None, TaskRow]]] = defaultdict(list)
     for need, n, on in after.needs:
         followers[need].append((on, after.rows[n]))
-    tick.revised_edges[run.id] = followers
+    tick.runs.revised_edges[run.id] = followers
     for n, row in after.rows.items():
         # A started task keeps its spec, but a newly added cleanup task must still be notified when it finishes.
         cleaned = not row.policy.has_cleanup and any(entry.policy.is_cleanup for _, entry in followers[n])
         if cleaned:
-            tick.replace_policy(row, row.policy.model_copy(update={"has_cleanup": True}))
+            tick.tasks.replace_policy(row, row.policy.model_copy(update={"has_cleanup": True}))
         if row.parent is None and row.fanout != len(followers[n]):
             row.fanout = len(followers[n])
-            tick.replace_spec(row, row.spec, templated=row.templated)
+            tick.tasks.replace_spec(row, row.spec, templated=row.templated)
 
 
 def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
@@ -495,7 +495,7 @@ def remove_outdated_tasks(tick: Tick, run: RunRow) -> None:
     skipped. They are kept only if the run is invalid without them, for example because a task that an operator added
     depends on one.
     """
-    while (outdated := tick.outdated_additions.pop(run.id, None)) is not None:
+    while (outdated := tick.runs.outdated_additions.pop(run.id, None)) is not None:
         definition = json.loads(tick.runs.get_definition(run.digest) or "{}")
         for adder in sorted(outdated.adders):
             definition = add_generated_tasks(definition, adder, {"tasks": {}})

@@ -37,7 +37,9 @@ def reads_run_outcome(row: TaskRow) -> bool:
 def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> None:
     """Write the run's outcome so far into the spec of a `finally` task, if the task reads it."""
     if reads_run_outcome(row):
-        tick.replace_spec(row, dump_json({**json.loads(row.spec), "run_status": outcome._asdict()}), templated=True)
+        tick.tasks.replace_spec(
+            row, dump_json({**json.loads(row.spec), "run_status": outcome._asdict()}), templated=True
+        )
 
 
 def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[TaskRow]) -> None:
@@ -67,7 +69,7 @@ def reset_run_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], rerun:
     is_only_final = {row.n for row in final_tasks}.issuperset(rerun)
     for row in filter(_get_task_abort_outcome, rows):
         if row.n in rerun or not is_only_final:
-            tick.set_flag(row, TaskFlag.ABORTED_RUN, value=False)
+            tick.tasks.set_flag(row, TaskFlag.ABORTED_RUN, value=False)
     if not any(row.policy.sets_result and row.n not in rerun for row in rows):
         run.outcome = _get_abort_outcome(final_tasks) or _get_abort_outcome(rows)
 
@@ -92,7 +94,7 @@ def propagate_task_results(tick: Tick) -> None:
     """Propagate finished tasks to their successors, runs and parent tasks until nothing changes any more."""
     while True:
         propagate_to_successors(tick)
-        finalizing, failing = tick.update_run_counts()
+        finalizing, failing = tick.runs.count_finished(tick.tasks.take_uncounted())
         for run in failing:
             if _has_unrecoverable_failure(tick, run):
                 request_halt(tick, run, "another task failed", include_running=run.on_failure == "fail_fast")
@@ -117,13 +119,13 @@ def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool)
 
 def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
     """Return whether a run has a failure that no waiting or running handler task can still recover from."""
-    stored = map(tick.get_current, tick.tx.tasks.list_for_display(run.id, _MAX_FAILURES_CHECKED))
-    rows = {row.ref: row for row in (*stored, *tick.finished) if row.run == run.id}
+    stored = map(tick.tasks.get_current, tick.tx.tasks.list_for_display(run.id, _MAX_FAILURES_CHECKED))
+    rows = {row.ref: row for row in (*stored, *tick.tasks.finished) if row.run == run.id}
     failed = {ref for ref, row in rows.items() if row.has_failed and not row.excused}
     awaited = {
         TaskRef(run.id, upstream)
         for upstream, condition, loaded in tick.tx.tasks.list_successors(failed)
-        if can_handle_failure(loaded, condition) and tick.get_current(loaded).state not in FINAL_TASK_STATES
+        if can_handle_failure(loaded, condition) and tick.tasks.get_current(loaded).state not in FINAL_TASK_STATES
     }
     return not failed <= awaited
 
@@ -131,16 +133,15 @@ def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
 def _start_final_tasks(tick: Tick, run: RunRow) -> None:
     """Release a run's `finally` tasks, and start those that do not depend on another `finally` task."""
     assert run.final_task_count is not None
-    limit = run.final_task_count + len(
-        tick.finished
-    )  # Tasks that finished in this tick are still unfinished in the database.
+    # Tasks that finished in this tick are still unfinished in the database.
+    limit = run.final_task_count + len(tick.tasks.finished)
     rows = [
         row
-        for row in tick.list_cancellable_tasks(run, tick.tx.tasks.list_open(run.id, limit), limit)
+        for row in tick.tasks.list_cancellable(run, tick.tx.tasks.list_open(run.id, limit), limit)
         if _is_waiting_final_task(row)
     ]
     if len(rows) < run.final_task_count:  # A command has reopened the `finally` tasks in this tick.
-        rows = [row for row in tick.list_run_tasks(run.id) if _is_waiting_final_task(row)]
+        rows = [row for row in tick.tasks.list_by_run(run.id) if _is_waiting_final_task(row)]
     # A corrupt `finally` task finished early without being recognised as one, so the count is too high.
     if len(rows) < run.unfinished:
         run.final_task_count = len(rows) or None
@@ -148,7 +149,7 @@ def _start_final_tasks(tick: Tick, run: RunRow) -> None:
         return
     outcome = compute_interim_result(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
     for row in rows:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.unmet_needs -= 1
         if fail_if_corrupt(tick, row):
             continue

@@ -68,7 +68,7 @@ def _check_next_runs(tick: Tick, lost: set[str]) -> None:
         run = tick.runs.read_many({name})[name]
         tasks += run.tasks
         # Check the run again after this tick's changes to it are committed.
-        if tick.list_changed_in_run(name) or _fail_blocked_tasks(tick, run):
+        if tick.tasks.list_changed_in_run(name) or _fail_blocked_tasks(tick, run):
             state.fleet.site_monitor.runs_to_check.append(name)
     tick.current_row = None
 
@@ -79,7 +79,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
     If there were, their successors may become ready and need the same check.
     """
     ready = map(
-        tick.get_current,
+        tick.tasks.get_current,
         tick.state.filter_valid_tasks(tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
     )
     # An autoscaled pool may start its first worker only when a task is ready, so the task itself must also have waited
@@ -103,11 +103,11 @@ def unpin_lost_runs(tick: Tick) -> None:
 
     A run stays pinned if an in-flight or succeeded task has files there.
     """
-    lost = tick.runs_with_lost_attempts & tick.state.runs.sites.keys()
+    lost = tick.attempts.runs_with_losses & tick.state.runs.sites.keys()
     if not lost:
         return
     pinned = {row.run for row in tick.state.attempts.in_flight.values() if row.run in lost and uses_run_directory(row)}
-    pinned |= {row.run for row in tick.finished if row.state is TaskState.SUCCEEDED and uses_run_directory(row)}
+    pinned |= {row.run for row in tick.tasks.finished if row.state is TaskState.SUCCEEDED and uses_run_directory(row)}
     pinned |= tick.tx.tasks.filter_runs_with_success(lost - pinned, SITE_BOUND_KINDS)
     for run_id in sorted(lost - pinned):
         run = tick.runs.get_for_update(run_id)
@@ -237,7 +237,7 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Recompute the scheduling keys of one batch of a run's ready tasks, and queue a command for the next batch."""
     first = int(command.detail or 0)
     stored = tick.tx.tasks.list_ready_by_run(run.id, _REKEY_BATCH_SIZE, range(first, first + _REKEY_BATCH_SIZE))
-    for row in map(tick.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
+    for row in map(tick.tasks.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
         if (
             row.state is TaskState.READY
             and (scheduling_key := compute_initial_key(tick.state, row)) != row.scheduling_key

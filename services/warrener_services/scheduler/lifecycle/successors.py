@@ -56,14 +56,13 @@ def propagate_to_successors(tick: Tick) -> None:
     while True:
         release_throttled_tasks(tick, start_task)
         advance_maps(tick)
-        unstarted, tick.unstarted_items = tick.unstarted_items, []
+        unstarted, tick.maps.unstarted_items = tick.maps.unstarted_items, []
         for row in unstarted:
             start_task(tick, row)
         _start_chained_maps(tick)
-        if tick.propagated_count == len(tick.finished) and not tick.opened_maps:
+        frontier = tick.tasks.take_unpropagated()
+        if not frontier and not tick.maps.opened:
             return
-        frontier = tick.finished[tick.propagated_count :]
-        tick.propagated_count = len(tick.finished)
         for row in frontier:
             _record_task_end(tick, row)
         # The successors of a cancelled task are cancelled with the run, in this tick or a later one.
@@ -71,7 +70,7 @@ def propagate_to_successors(tick: Tick) -> None:
             row.ref: row for row in frontier if row.fanout and (not _is_cancelled(row) or _is_cancel_awaited(row))
         }
         for upstream, condition, loaded in _iter_successors(tick, finished):
-            row, need = tick.get_current(loaded), finished[TaskRef(loaded.run, upstream)]
+            row, need = tick.tasks.get_current(loaded), finished[TaskRef(loaded.run, upstream)]
             if row.state is TaskState.SUCCEEDED and can_handle_failure(row, condition):
                 _excuse(tick, need, row)
             if not is_joining(row) or (_is_cancelled(need) and not _awaits_cancelled(row, need)):
@@ -84,37 +83,37 @@ def propagate_to_successors(tick: Tick) -> None:
 
 def _start_chained_maps(tick: Tick) -> None:
     """Start the maps that follow newly opened maps, and apply item results that predate their following items."""
-    opened, tick.opened_maps = {row.ref: row for row in tick.opened_maps}, []
+    opened, tick.maps.opened = {row.ref: row for row in tick.maps.opened}, []
     for upstream, condition, loaded in _iter_successors(tick, opened) if opened else ():
-        row = tick.get_current(loaded)
+        row = tick.tasks.get_current(loaded)
         if condition == ON_EACH and is_joining(row) and not fail_if_corrupt(tick, row):
             apply_upstream_result(tick, opened[TaskRef(row.run, upstream)], condition, row)
-    finished_pairs, tick.finished_upstream_items = tick.finished_upstream_items, []
+    finished_pairs, tick.maps.finished_upstream_items = tick.maps.finished_upstream_items, []
     for need, row in finished_pairs:
         apply_upstream_result(tick, need, None, row)
 
 
 def _iter_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
     """Yield the successors of these tasks, including the uncommitted ones that this tick has created or revised."""
-    revised = {ref for ref in finished if ref.run in tick.revised_edges}
-    for ref in finished.keys() & tick.following_items.keys() - revised:
-        yield from ((ref.n, None, row) for row in tick.following_items[ref])
+    revised = {ref for ref in finished if ref.run in tick.runs.revised_edges}
+    for ref in finished.keys() & tick.maps.following_items.keys() - revised:
+        yield from ((ref.n, None, row) for row in tick.maps.following_items[ref])
     yield from tick.tx.tasks.list_successors(finished.keys() - revised)
-    if any(ref.run in tick.expanded for ref in finished):  # The run was cancelled in the tick that expanded it.
+    if any(ref.run in tick.runs.expanded for ref in finished):  # The run was cancelled in the tick that expanded it.
         yield from _iter_new_successors(tick, finished)
     for ref in revised:
-        yield from ((ref.n, condition, row) for condition, row in tick.revised_edges[ref.run].get(ref.n, ()))
+        yield from ((ref.n, condition, row) for condition, row in tick.runs.revised_edges[ref.run].get(ref.n, ()))
 
 
 def _iter_new_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
     found = [
         (upstream, condition, TaskRef(run, n))
         for run, upstream, n, condition in tick.changes.tasks.new_needs
-        if run in tick.expanded and TaskRef(run, upstream) in finished
+        if run in tick.runs.expanded and TaskRef(run, upstream) in finished
     ]
-    stored = tick.tx.tasks.load([ref for _, _, ref in found if tick.get_changed(ref) is None])
+    stored = tick.tx.tasks.load([ref for _, _, ref in found if tick.tasks.get_changed(ref) is None])
     for upstream, condition, ref in found:
-        yield upstream, condition, tick.get_changed(ref) or stored[ref]
+        yield upstream, condition, tick.tasks.get_changed(ref) or stored[ref]
 
 
 def _is_cancelled(row: TaskRow) -> bool:
@@ -178,7 +177,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row:
     else:
         has_started = condition != ON_STARTED or need.has_worked
         verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     row.unmet_needs -= 1
     decision, seen = evaluate_join(row.policy.join, EdgeVerdict(row.join_verdicts or 0), verdict, row.unmet_needs)
     row.join_verdicts = int(seen) or None
@@ -187,8 +186,8 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row:
     if decision is JoinDecision.RUN:
         row.unmet_needs, row.cause, row.message = 0, None, None
         start_task(tick, row)
-        if row.ref in tick.overdue:
-            tick.overdue[row.ref] = row, need.name
+        if row.ref in tick.tasks.overdue:
+            tick.tasks.overdue[row.ref] = row, need.name
     elif decision is not None:
         tick.transition(row, Transition.SKIP if decision is JoinDecision.SKIP else Transition.UPSTREAM_FAIL)
 
@@ -232,17 +231,17 @@ def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
         if condition in _FAILURE_CONDITIONS
     ]
     for loaded in tick.tx.tasks.load(needs).values():
-        _excuse(tick, tick.get_current(loaded), handler)
+        _excuse(tick, tick.tasks.get_current(loaded), handler)
 
 
 def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
     """Excuse a task if it failed, so that it does not fail its run. The handler may finish before or after it."""
     if not row.has_failed or row.excused:
         return
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     row.excused = True
     run = tick.runs.get_for_update(row.run)
-    if run is not None and tick.is_counted(row):
+    if run is not None and tick.tasks.is_counted(row):
         run.failed -= 1
         tick.alert(build_recovery_alert(row, handler))
 
@@ -251,13 +250,13 @@ def start_task(tick: Tick, row: TaskRow) -> None:
     """Start a task whose dependencies are met: evaluate its conditions and templates, and make it ready."""
     if row.policy.is_cleanup and row.parent is None and tick.runs.read_many({row.run})[row.run].rerun_pending:
         # Wait, because the task that this one cleans up after may have been stopped only to be rerun.
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.due_at = tick.now + _CLEANUP_RECHECK
         tick.state.schedule_poll(row.due_at)
     elif not row.templated and row.kind != TaskKind.WORKFLOW:
         _evaluate_and_start(tick, row)
-    elif tick.is_over_budget or not tick.cpu.allows(row):
-        tick.mark_dirty(row)
+    elif tick.cost.is_over_budget or not tick.cpu.allows(row):
+        tick.tasks.mark_dirty(row)
         row.due_at = tick.now
         tick.state.schedule_poll(tick.now)
     else:
@@ -287,7 +286,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     """
     unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
-    if not evaluate_when(unresolved_spec, results, eval_budget=tick.new_evaluation_budget()):
+    if not evaluate_when(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget()):
         tick.transition(
             row,
             Transition.SKIP,
@@ -308,11 +307,11 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
             unresolved_spec,
             results,
             attempt=tick.config.get_next_attempt(row),
-            eval_budget=tick.new_evaluation_budget(),
+            eval_budget=tick.cost.new_evaluation_budget(),
         ),
     )
     if not unresolved_spec.get("attempt"):
-        tick.replace_spec(row, spec, templated=False)
+        tick.tasks.replace_spec(row, spec, templated=False)
     return True
 
 
@@ -327,7 +326,7 @@ def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, 
             row,
             Transition.RESOLVE,
             cause=None,
-            output=json.dumps(evaluate_switch(unresolved_spec, results, eval_budget=tick.new_evaluation_budget())),
+            output=json.dumps(evaluate_switch(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget())),
         )
     else:
         open_map(tick, row, unresolved_spec, results)
@@ -337,10 +336,10 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
     if row.kind != TaskKind.WORKFLOW:
         tick.make_ready(row, Transition.NEEDS_MET)
         return
-    if row.run in tick.state.runs.paused or tick.get_throttle_capacity(row) < 1:
-        tick.mark_dirty(row)
+    if row.run in tick.state.runs.paused or tick.throttles.get_capacity(row) < 1:
+        tick.tasks.mark_dirty(row)
         row.due_at = None
-        tick.held[row.run].append(row)
+        tick.throttles.held[row.run].append(row)
         return
     try:
         start_child_run(tick, row)
@@ -371,7 +370,7 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
 
 def approve_task(tick: Tick, row: TaskRow) -> None:
     """Start a task that was waiting for approval."""
-    tick.set_flag(row, TaskFlag.APPROVED)
+    tick.tasks.set_flag(row, TaskFlag.APPROVED)
     tick.transition(row, Transition.UNDEFER, message=None, due_at=None)
     start_task(tick, row)
 
@@ -380,7 +379,7 @@ def _check_delay(tick: Tick, row: TaskRow, delay_s: float) -> bool:
     """Return whether a task's start delay has passed, and begin the delay if it has not begun yet."""
     if row.can_resume or row.ready_at is not None:
         return True  # The first try has already started, or the delay has just ended.
-    tick.mark_dirty(row)
+    tick.tasks.mark_dirty(row)
     row.ready_at, row.due_at = tick.now, tick.now + timedelta(seconds=delay_s)
     tick.state.schedule_poll(row.due_at)
     return False

@@ -41,7 +41,7 @@ def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
     if old_state is TaskState.READY:
         tick.transition(row, Transition.HOLD, due_at=None)  # Its position in the ready queue depends on both values.
     row.priority, row.deadline_at = source.priority, source.deadline_at
-    tick.replace_spec(row, row.spec, templated=row.templated)
+    tick.tasks.replace_spec(row, row.spec, templated=row.templated)
     if old_state is TaskState.READY:
         tick.make_ready(row, Transition.NEEDS_MET)
     elif old_state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW:
@@ -109,13 +109,13 @@ def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> No
         ):
             row.scheduling_key, row.base_urgency = map_task.scheduling_key.planned, map_task.base_urgency
             row.priority, row.slots, row.deadline_at = map_task.priority, map_task.slots, map_task.deadline_at
-            tick.replace_policy(row, policy)
+            tick.tasks.replace_policy(row, policy)
     is_outdated = TaskFlag.OUTDATED in map_task.flags
     if stale_items := [row for row in items if is_outdated or row.spec == EMPTY_SPEC]:
         for row, spec in _iter_item_specs(tick, map_task, parse_unresolved_spec(map_task), stale_items):
             reset_wait_state(tick, row, spec)
-            tick.replace_spec(row, dump_json(spec), templated=True)
-            tick.reset_resume_point(row)
+            tick.tasks.replace_spec(row, dump_json(spec), templated=True)
+            tick.tasks.reset_resume_point(row)
 
 
 def _iter_item_specs(
@@ -140,5 +140,5 @@ def _iter_item_specs(
             continue
         index = row.n - stored_map.first
         if index >= chunk_start + len(values):
-            chunk_start, values = tick.get_item_chunk(map_task.ref, index)
+            chunk_start, values = tick.maps.get_item_chunk(map_task.ref, index)
         yield row, build_item_spec(unresolved_spec, values[index - chunk_start])

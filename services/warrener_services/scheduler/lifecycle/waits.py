@@ -46,7 +46,7 @@ def is_unstarted(row: TaskRow) -> bool:
 def clear_wait_state(tick: Tick, row: TaskRow) -> None:
     """Clear a task's wait state except for its history, which cancels its waits and ends its role as cache leader."""
     if row.wait_state.text is not None and row.wait_state != row.wait_state.history:
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.wait_state = row.wait_state.history
         tick.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
 
@@ -64,7 +64,7 @@ def reset_wait_state(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Jso
     """
     clear_wait_state(tick, row)
     if "awaits" not in unresolved_spec.get("data", ()):
-        tick.mark_dirty(row)
+        tick.tasks.mark_dirty(row)
         row.wait_state = INITIAL_WAIT_STATE
 
 
@@ -116,7 +116,9 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
     if root.id != row.run and any(condition.keys() & {"runs", "days", "times"} for condition in awaits):
         zone = _get_run_zone(tick, root)
         awaits = [{"zone": zone, **condition} for condition in awaits]
-    conditions = render_conditions(awaits, build_context(unresolved_spec, results), root, tick.new_evaluation_budget())
+    conditions = render_conditions(
+        awaits, build_context(unresolved_spec, results), root, tick.cost.new_evaluation_budget()
+    )
     last, digest = row.wait_state.last_await, compute_short_digest(dump_json(conditions))
     if last is None or last.digest != digest:
         tick.update_wait_state(row, last_await=AwaitRecord(digest, tick.now))
@@ -132,7 +134,7 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
 
 def _get_run_zone(tick: Tick, run: RunRow) -> Json:
     text = tick.runs.get_definition(run.digest) or "{}"
-    tick.evaluation_cost += len(text)
+    tick.cost.evaluation += len(text)
     schedule = json.loads(text).get("schedule")
     return (isinstance(schedule, dict) and schedule.get("zone")) or "UTC"
 
@@ -217,9 +219,9 @@ def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, A
     results, root = tick.get_upstream_results(row.run, unresolved_spec), list_run_ancestry(tick, row.run)[-1]
     # Use an empty `defer` token, because the token must not affect the cache key.
     without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
-    body = resolve_spec(without_token, results, eval_budget=tick.new_evaluation_budget())
+    body = resolve_spec(without_token, results, eval_budget=tick.cost.new_evaluation_budget())
     callers = _list_callers(tick, row.run) if unresolved_spec["data"]["cache"]["scope"] == "task" else []
-    budget = RenderBudget(eval_budget=tick.new_evaluation_budget())
+    budget = RenderBudget(eval_budget=tick.cost.new_evaluation_budget())
     return body, compute_cache_key(
         unresolved_spec,
         body,
@@ -236,7 +238,7 @@ def _list_callers(tick: Tick, run: RunId) -> list[Json]:
     found: list[Json] = []
     for inner in list_run_ancestry(tick, run):
         if (ref := inner.parent_task) is not None:
-            caller = tick.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
+            caller = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
             found.append([caller.name.partition("[")[0], inner.workflow, _get_item_value(tick, caller)])
     return found
 
@@ -254,11 +256,11 @@ def _get_item_value(tick: Tick, row: TaskRow) -> Json:
     if row.parent is None:
         return None
     ref = TaskRef(row.run, row.parent)
-    position = row.n - (tick.get_changed_map(ref) or tick.tx.maps.load([ref])[ref]).first
+    position = row.n - (tick.maps.get_changed(ref) or tick.tx.maps.load([ref])[ref]).first
     if position < 0:
         # The item's list was replaced, so return a unique value that matches no other task.
         return format_task_key(row.ref)
-    first, values = tick.get_item_chunk(ref, position)
+    first, values = tick.maps.get_item_chunk(ref, position)
     return values[position - first]
 
 

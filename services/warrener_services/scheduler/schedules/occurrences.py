@@ -46,7 +46,7 @@ class OccurrenceBatch:
     """The occurrences that one tick records for a set of schedules."""
 
     def __init__(self, tick: Tick, rows: Collection[ScheduleRow]) -> None:
-        self.tick, self._initial_planning_cost = tick, tick.planning_cost
+        self.tick, self._initial_planning_cost = tick, tick.cost.planning
         self.occurrences: dict[tuple[str, datetime, str], OccurrenceRow] = {}
         self._unread = {
             row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_be_due(row, tick)
@@ -63,7 +63,7 @@ class OccurrenceBatch:
         """
         return (
             len(self.occurrences) >= _MAX_OCCURRENCES
-            or self.tick.planning_cost - self._initial_planning_cost >= MAX_PLANNING_COST
+            or self.tick.cost.planning - self._initial_planning_cost >= MAX_PLANNING_COST
         )
 
     def must_wait(self, deployed: DeploymentRow) -> bool:
@@ -147,7 +147,7 @@ class OccurrenceBatch:
                 deployed.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=deployed.project
             )
         finally:
-            tick.planning_cost += work.cost + planner.cost
+            tick.cost.planning += work.cost + planner.cost
         if run.concurrency is None:
             run.shard = get_schedule_shard(occurrence.schedule, config.shards)
             run.id = new_run_id(tick.now, run.shard, config.rng)

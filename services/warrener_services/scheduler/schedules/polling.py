@@ -131,7 +131,7 @@ def _has_started(tick: Tick, run: RunRow) -> bool:
     """Return whether any task of a run has started. A dispatched call may have, because it needs no claim."""
     if not run.tasks:
         return False
-    dispatched = [row for row in tick.list_changed_in_run(run.id) if row.attempt]
+    dispatched = [row for row in tick.tasks.list_changed_in_run(run.id) if row.attempt]
     return tick.tx.runs.has_started(run.id) or any(row.started_at or row.tries for row in dispatched)
 
 

@@ -22,8 +22,8 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.messages.submissions import SubmissionResult
 from warrener.scheduling.placement.costs import AttributeValue
+from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflow.planning.submission import RunQuotaTracker
-from warrener.workflow.run_throttle import RunThrottle
 
 MAX_CACHED_RUNS = 2_000
 """The maximum number of run rows cached in memory."""

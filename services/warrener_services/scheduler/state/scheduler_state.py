@@ -24,7 +24,6 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert
-from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
 from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets
 from warrener_services.scheduler.config import SchedulerConfig

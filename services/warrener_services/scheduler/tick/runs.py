@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import RunId, RunKey
@@ -25,7 +26,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 from warrener_services.scheduler.state.runs import ChunkedExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
-from warrener_services.scheduler.tick.alerts import build_run_end_alerts
+from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox
 
 _RESTART_TRANSITIONS = (RunTransition.REOPEN, RunTransition.REPLAN, RunTransition.QUEUE)
@@ -36,6 +37,16 @@ _FINAL_TRANSITIONS = {
 }
 _EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
 """The run states that emit an event."""
+
+
+@dataclass(slots=True)
+class OutdatedAdditions:
+    """The reopened tasks of a run that had generated other tasks, which are about to be removed."""
+
+    adders: set[str] = field(default_factory=set)
+    held_back: list[tuple[TaskRow, str | None, TaskRow]] = field(default_factory=list)
+    """Dependency results that were withheld so that the generated tasks do not start, as (dependency, condition, task).
+    """
 
 
 class TickRuns:
@@ -62,6 +73,14 @@ class TickRuns:
         """The deployed workflows with a run that requests or releases a slot of its origin."""
         self.decided_keys: set[str] = set()
         """The `concurrency` keys for which this tick has already decided admission."""
+        self.expanded: set[RunId] = set()
+        """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
+        self.revised_edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
+        """For each run that this tick has revised, the successors of each task with their edge conditions."""
+        self.outdated_additions: dict[RunId, OutdatedAdditions] = {}
+        """The runs in which this tick has reopened a task that had generated other tasks."""
+        self.deferred_commands: dict[int, bool] = {}
+        """The IDs of the commands that this tick defers until their run is admitted (True) or releases (False)."""
         self._keys: dict[RunKey, RunRow | None] = {}
         """The run keys that were looked up, each with its run, or None if it has none."""
 
@@ -209,15 +228,18 @@ class TickRuns:
         run.rerun_pending = is_pending or None
         self.mark_dirty(run)
 
-    def count_finished(self, finished: Iterable[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
-        """Add finished tasks to the counts of their runs, and finish the runs that are complete.
+    def count_finished(self, finished: Sequence[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
+        """Add finished tasks to the counts of their runs, raise their alerts, and finish the runs that are complete.
 
         Returns:
             The runs that appear to have only `finally` tasks left, and the runs that a failure should halt.
         """
+        self.fetch({row.run for row in finished})
         counted, self._released = self._released, {}
         for row in finished:
             run = counted[row.run] = self[row.run]
+            if row.state is not TaskState.SUCCEEDED or row.deadline_at < self._now:
+                self._changes.alerts.extend((alert, self._now) for alert in build_task_end_alerts(row, run))
             run.unfinished -= 1
             run.failed += row.has_failed and not row.excused
             if row.policy.sets_result and row.state is not TaskState.SKIPPED:
@@ -236,3 +258,11 @@ class TickRuns:
             [run for run in active if run.unfinished <= (run.final_task_count or 0)],
             [run for run in active if run.failed and run.on_failure is not None and not run.halted],
         )
+
+    def finalize(self) -> None:
+        """Add the runs and the deferred commands to the tick's changes, and cache the runs for later ticks."""
+        runs, commands = self._changes.runs, self._changes.commands
+        runs.definitions = list(self.definitions.values())
+        runs.new, runs.updated = list(self.new.values()), list(self.changed.values())
+        commands.deferred = [entry for entry in self.deferred_commands.items() if entry[0] not in commands.done]
+        self._state.runs.cache([*runs.new, *runs.updated], self._state.epochs)

@@ -1,0 +1,42 @@
+"""Collects what one tick learns and decides about attempts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef
+from warrener.db.changes import AttemptChanges
+from warrener.db.rows.diagnostics import LogChunkRow
+from warrener.db.rows.tasks import AttemptRow, UsageRow
+
+
+@dataclass(slots=True)
+class TickAttempts:
+    """The facts about attempts that later steps of a tick need, and that the database does not have yet."""
+
+    retried: dict[TaskRef, AttemptRow] = field(default_factory=dict)
+    """The attempts that failed in this tick and will be retried."""
+    usage: dict[AttemptRef, UsageRow] = field(default_factory=dict)
+    """The new resource usage and progress of attempts. Few attempts report any."""
+    rendered_specs: dict[tuple[TaskRef, int], str] = field(default_factory=dict)
+    """The specs rendered in this tick, by task and attempt number."""
+    boosted_priorities: dict[TaskRef, int] = field(default_factory=dict)
+    """For each task that the starvation guard chose, the priority of the tasks it overtakes, used for its message."""
+    of_dead_workers: dict[InstanceId, set[TaskRef]] = field(default_factory=dict)
+    """The tasks that each crashed worker instance held."""
+    runs_with_losses: set[RunId] = field(default_factory=set)
+    """The runs that lost an attempt because its worker went silent."""
+    _log_chunks: dict[tuple[TaskRef, int, str, int], LogChunkRow] = field(default_factory=dict)
+
+    def save_log_chunk(self, chunk: LogChunkRow) -> None:
+        """Save a log chunk. If several start at the same offset, keep the longest.
+
+        A restarted worker may split the same output into different chunks.
+        """
+        key = (TaskRef(chunk.run, chunk.n), chunk.attempt, chunk.stream, chunk.start)
+        known = self._log_chunks.get(key)
+        if known is None or len(known.text) < len(chunk.text):
+            self._log_chunks[key] = chunk
+
+    def finalize(self, changes: AttemptChanges) -> None:
+        changes.logs, changes.usage = list(self._log_chunks.values()), list(self.usage.values())

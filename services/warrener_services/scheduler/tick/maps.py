@@ -1,0 +1,54 @@
+"""Tracks the maps that one tick opens or changes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from warrener.core.ids import TaskRef
+from warrener.core.json_utils import Json
+from warrener.db.base import Transaction
+from warrener.db.changes import MapChanges
+from warrener.db.rows.maps import MapRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.workflow.planning.map_items import parse_item_chunk
+
+
+class TickMaps:
+    """A tick's changes to maps, and the work on their items that the propagate phase still has to do."""
+
+    def __init__(self, tx: Transaction, changes: MapChanges) -> None:
+        self._tx, self._changes = tx, changes
+        self.new: dict[TaskRef, MapRow] = {}
+        self.changed: dict[TaskRef, MapRow] = {}
+        self.opened: list[TaskRow] = []
+        """The newly opened maps with successors, some of which may follow them item by item."""
+        self.postponed: set[TaskRef] = set()
+        """The maps whose next items must wait for the next tick."""
+        self.unstarted_items: list[TaskRow] = []
+        """The new items that await, produce, defer or are cached, and so must go through `start_task`."""
+        self.finished_upstream_items: list[tuple[TaskRow, TaskRow]] = []
+        """Pairs of an already finished map item and the newly created item that follows it."""
+        self.following_items: dict[TaskRef, list[TaskRow]] = defaultdict(list)
+        """For each unfinished map item, the items that this tick has created to follow it."""
+
+    def save(self, row: MapRow, *, is_new: bool = False) -> None:
+        """Mark a map's row to be saved when this tick commits."""
+        if is_new:
+            self.new[row.ref] = row
+            self.changed.pop(row.ref, None)
+        elif row.ref not in self.new:
+            self.changed[row.ref] = row
+
+    def get_changed(self, ref: TaskRef) -> MapRow | None:
+        """Return a map's row if this tick has created or changed it, otherwise None."""
+        return self.new.get(ref) or self.changed.get(ref)
+
+    def get_item_chunk(self, ref: TaskRef, position: int) -> tuple[int, list[Json]]:
+        """Return the start index and the items of the chunk of a map's list that contains `position`."""
+        new = [chunk for chunk in self._changes.new_items if (chunk.run, chunk.n) == ref and chunk.first <= position]
+        chunk = new[-1] if new else self._tx.maps.get_item_chunk(ref, position)
+        assert chunk is not None, "the map's item list must contain this position"
+        return chunk.first, parse_item_chunk(chunk.items)
+
+    def finalize(self) -> None:
+        self._changes.new, self._changes.updated = list(self.new.values()), list(self.changed.values())

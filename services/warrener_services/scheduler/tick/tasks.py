@@ -1,0 +1,129 @@
+"""Tracks the tasks that one tick creates or changes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from warrener.core.ids import RunId, TaskRef
+from warrener.core.task_states import (
+    TaskFlag,
+    Transition,
+    can_transition,
+)
+from warrener.db.base import Transaction
+from warrener.db.changes import TaskChanges
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.scheduling.task_policy import TaskPolicy
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
+
+
+class TickTasks:
+    """A tick's view of the tasks, which overlays its uncommitted changes on the in-memory state and the database.
+
+    There is only one object for each task, so pass every row that was read from the database through `get_current`.
+    States change through `Tick.transition`.
+    """
+
+    def __init__(self, state: SchedulerState, tx: Transaction) -> None:
+        self._state, self._tx = state, tx
+        self.new: dict[TaskRef, TaskRow] = {}
+        self.changed: dict[TaskRef, TaskChange] = {}
+        self.finished: list[TaskRow] = []
+        """The tasks that finished in this tick, in order. They may have been reopened since."""
+        self.finished_by_ref: dict[TaskRef, TaskRow] = {}
+        self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}
+        """The tasks that became ready after their start deadline, each with the name of its last dependency."""
+        self._propagated = self._counted = 0  # Positions in `finished`.
+        self._runs_with_new_tasks: set[RunId] = set()  # The runs that already had tasks and got more in this tick.
+
+    def get_current(self, loaded: TaskRow) -> TaskRow:
+        """Return the in-memory object of a task that was just read from the database, so that there is only one."""
+        return self.get_changed(loaded.ref) or self._state.find(loaded.ref) or loaded
+
+    def get_changed(self, ref: TaskRef) -> TaskRow | None:
+        """Return a task if this tick has created or changed it, otherwise None."""
+        change = self.changed.get(ref)
+        return change.row if change is not None else self.new.get(ref)
+
+    def list_changed_in_run(self, run: RunId) -> list[TaskRow]:
+        """Return the tasks of a run that this tick has created or changed."""
+        changed = [change.row for ref, change in self.changed.items() if ref.run == run]
+        return changed + [row for row in self.new.values() if row.run == run]
+
+    def list_by_run(self, run: RunId) -> list[TaskRow]:
+        """Return all tasks of a run, including this tick's changes."""
+        stored = [self.get_current(loaded) for loaded in self._tx.tasks.list_by_run(run)]
+        return stored or [row for row in self.new.values() if row.run == run]
+
+    def list_cancellable(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
+        """Return the cancellable tasks among `stored`, plus the run's ready, in-flight and new tasks that it may lack.
+
+        `limit` is the limit of the query that returned `stored`.
+        """
+        rows = {row.ref: row for row in map(self.get_current, stored)}
+        if run.tasks > limit:
+            known = (*self._state.attempts.in_flight.values(), *self._state.ready_queues.rows.values())
+            rows |= {row.ref: row for row in known if row.run == run.id}
+        if not stored or run.id in self._runs_with_new_tasks:
+            rows |= {row.ref: row for row in self.new.values() if row.run == run.id}
+        return [row for row in rows.values() if can_transition(row.state, Transition.CANCEL)]
+
+    def insert(self, row: TaskRow) -> None:
+        """Add a task to a run that is already expanded."""
+        self.new[row.ref] = row
+        self._runs_with_new_tasks.add(row.run)
+
+    def mark_dirty(self, row: TaskRow) -> None:
+        """Mark a task to be saved, and remember its stored state and attempt. Call this before changing either."""
+        if row.ref not in self.new and row.ref not in self.changed:
+            self.changed[row.ref] = TaskChange(row, row.state, row.attempt)
+
+    def mark_key_changed(self, row: TaskRow) -> None:
+        """Also save the scheduling key of a task that is marked as dirty."""
+        if (change := self.changed.get(row.ref)) is not None:
+            change.key_changed = True
+
+    def replace_spec(self, row: TaskRow, spec: str, *, templated: bool) -> None:
+        """Replace a task's spec. `templated` says whether the new spec still has unrendered templates."""
+        row.spec, row.templated = spec, templated
+        self.mark_dirty(row)
+        if (change := self.changed.get(row.ref)) is not None:
+            change.spec_changed = True
+
+    def replace_policy(self, row: TaskRow, policy: TaskPolicy) -> None:
+        """Replace a task's policy."""
+        row.policy = policy
+        self.replace_spec(row, row.spec, templated=row.templated)
+
+    def set_flag(self, row: TaskRow, flag: TaskFlag, *, value: bool = True) -> None:
+        """Set or clear a flag of a task."""
+        self.mark_dirty(row)
+        row.flags = row.flags | flag if value else row.flags & ~flag
+
+    def reset_resume_point(self, row: TaskRow) -> None:
+        """Make a task's next attempt start from scratch, without an earlier checkpoint, child run or progress."""
+        if row.can_resume:
+            self.mark_dirty(row)
+            row.first_attempt = row.attempt + 1
+
+    def add_finished(self, row: TaskRow) -> None:
+        self.finished.append(row)
+        self.finished_by_ref[row.ref] = row
+
+    def take_unpropagated(self) -> list[TaskRow]:
+        """Return the tasks that finished since the last call, whose results must be applied to their successors."""
+        rows, self._propagated = self.finished[self._propagated :], len(self.finished)
+        return rows
+
+    def take_uncounted(self) -> list[TaskRow]:
+        """Return the tasks that finished since the last call, which must be added to the counts of their runs."""
+        rows, self._counted = self.finished[self._counted :], len(self.finished)
+        return rows
+
+    def is_counted(self, row: TaskRow) -> bool:
+        """Return whether a finished task is already included in its run's counts."""
+        return not any(row is entry for entry in self.finished[self._counted :])
+
+    def finalize(self, changes: TaskChanges) -> None:
+        changes.new, changes.updated = list(self.new.values()), list(self.changed.values())
