@@ -1,6 +1,46 @@
 """The scheduler engine, which holds the in-memory state and runs the ticks that change it.
 
 The engine is synchronous. The `loop` package supplies it with broker messages and database transactions.
+
+A tick has six phases:
+
+    prepare ─▶ ingest ─▶ timers ─▶ propagate ─▶ dispatch ─▶ commit
+
+The order follows from two facts. First, a tick's changes are written only at its end, so a query returns the rows as
+they were before the tick. Second, most of its decisions are final: an expired lease is not renewed, and a dispatch is
+not taken back. Each decision is therefore made after everything that could change it is known.
+
+**Prepare** brings the in-memory state up to date with the database. It may assume that no task has changed yet, and it
+is the only phase that may. Ageing updates ready rows directly, and a refill replaces a window with the stored rows.
+Later in the tick, a refill would bring back tasks that had left their queue, and drop those that had just joined it.
+
+**Ingest** applies the broker's messages: reports, claims, heartbeats, submissions and cancellations. It may assume that
+every valid in-flight attempt is in memory, so a claim or a report needs no query. Reports that earlier ticks postponed
+go first, because they arrived first. A claim that has waited for its worker's heartbeat is refused only after the
+heartbeats of this tick.
+
+**Timers** handles the work that no message announces: expired leases and other due times, and the runs, commands and
+wakeups that others have stored. It may assume that the messages of this tick have been applied. A heartbeat or a report
+that arrives at the last moment therefore wins against the expiry of its lease. From here on, a row from a query may be
+outdated, and must go through `get_current`.
+
+**Propagate** applies the results of the tasks that have finished to their successors, maps, runs and parent tasks,
+until nothing changes any more. It may assume that the other causes of a result are over, so it reads the successors of
+all finished tasks together. (A command that reopens tasks propagates the earlier results itself.) Schedules and waiting
+runs come afterwards, because they need to know which runs have finished and freed a slot. Schedules can in turn start
+or cancel runs, so results are propagated again after them.
+
+**Dispatch** sends ready tasks to workers. It may assume that the ready queues hold every task that can start, that
+tasks past their start deadline have expired, and that finished attempts have released their slots. A task therefore
+starts in the same tick as the report of its last dependency, and competes with all other tasks for the freed slot.
+Dispatch must not finish a task, because nothing would propagate the result. If a task turns out to be unable to start,
+it is made due, and the next tick fails it. The demand is published last, so that it counts the new dispatches.
+
+**Commit** turns what the tick has done into a `ChangeSet` and messages. It may assume that no task or run changes any
+more, so it can tell the schedules and the event processor what has changed. The loop then writes the change set, and
+only afterwards publishes the messages and acknowledges the deliveries.
+
+Calls to `tick.cpu.next_phase` give each kind of work its own share of CPU time (see `tick/cpu_budget.py`).
 """
 
 from __future__ import annotations
@@ -115,7 +155,7 @@ class SchedulerEngine:
     def tick(
         self, tx: Transaction, deliveries: Sequence[Delivery], sent: Sequence[str], now: datetime, *, poll: bool = True
     ) -> tuple[TickEffects, ChangeSet]:
-        """Run one tick: handle the messages, poll the database if that is due, and dispatch ready tasks.
+        """Run the phases of one tick.
 
         Args:
             tx: The transaction to read from.
@@ -128,57 +168,13 @@ class SchedulerEngine:
             The actions to perform after the commit, and the changes to write.
         """
         tick = self._tick = Tick(self.state, self._config, tx, now)
-        self.state.limits.needs_rebalance = False
-        for alert in self.state.quarantine.take_alerts():
-            tick.alert(alert)
-        self.state.events.refresh(tx, self.state.attempts, now)
-        if self.state.events.subscriptions:
-            tick.outbox.subscription_events = []
-        if poll and is_poll_due(tick):
-            age_priorities(tick)
-            retry_quarantined_rows(tick)
-        refill_windows(tick)
-        if poll and self.state.attempts.postponed_reports:
-            apply_postponed_reports(tick)
-        postponed = self._handle_all(tick, deliveries)
-        if self.state.fleet.pending_claims or self.state.fleet.duplicates:
-            process_pending_claims(tick)
+        _prepare(tick, poll=poll)
+        postponed = _ingest(tick, deliveries, poll=poll)
         if poll:
-            poll_database(tick)
-            write_next_chunk(tick)  # A command that this completes is gone before the next poll.
-            requeue_lost_dispatches(tick)
-            handle_wakeups(tick)
-        tick.cpu.next_phase()
-        _propagate_results(tick)
-        tick.cpu.next_phase()
-        if poll and run_due_schedules(tick):
-            _propagate_results(tick)
-        admit_next(tick)
-        request_worker_attributes(tick)
-        self.state.attempts.update_rates(now)
-        self.state.clean_up(now)
-        unpin_lost_runs(tick)
-        tick.cpu.next_phase()
-        dispatch_ready_tasks(tick)
-        publish_demand(tick)
-        request_schedule_refreshes(tick)
-        self.state.quarantine_unreadable(tx, now)
-        has_inbox_items = notify_event_processor(tick)
-        self.state.schedule_poll(tick.cpu.retry_at)
-        changes = tick.finalize(sent)
-        posted = [message for _, message in tick.outbox.reliable]
-        crash_points = (
-            [*tick.runs.crash_points, "scheduler.command-forwarded"] if changes.commands.new else tick.runs.crash_points
-        )
-        return TickEffects(
-            posted,
-            tick.outbox.best_effort,
-            tick.runs.large,
-            postponed,
-            self.state.limits.needs_rebalance,
-            crash_points,
-            has_inbox_items,
-        ), changes
+            _run_timers(tick)
+        _propagate(tick, poll=poll)
+        _dispatch(tick)
+        return _commit(tick, sent, postponed)
 
     def build_planning_job(
         self, run: RunId, expansion: ChunkedExpansion, now: datetime
@@ -214,49 +210,6 @@ class SchedulerEngine:
         changes = tick.finalize()
         return TickEffects(best_effort_messages=tick.outbox.best_effort), changes
 
-    def _handle_all(self, tick: Tick, deliveries: Sequence[Delivery]) -> list[Delivery]:
-        """Handle the messages, and return the submissions that must wait for the next tick."""
-        fresh = decode_deliveries(tick, deliveries)
-        tick.runs.preload_keys(
-            [
-                RunKey(body.owner, run.key, run.project or body.project)
-                for _, body in fresh
-                if isinstance(body, SubmitMessage)
-                for run in body.runs
-            ]
-        )
-        postponed: list[Delivery] = []
-        for delivery, body in fresh:
-            if not isinstance(body, SubmitMessage):
-                self._handle(tick, body)
-            elif tick.cost.planning >= MAX_PLANNING_COST or not self._submit(tick, delivery, body):
-                postponed.append(delivery)
-        return postponed
-
-    def _submit(self, tick: Tick, delivery: Delivery, body: SubmitMessage) -> bool:
-        """Accept as many runs of a submission as the CPU budget allows, and return whether all were handled."""
-        partial = self.state.runs.partial_submissions
-        accepted = handle_submit(tick, body, partial.pop(delivery.body, ()) if partial else ())
-        if len(accepted) < len(body.runs):
-            partial[delivery.body] = accepted
-            return False
-        if delivery.reply_to:
-            tick.outbox.reply_to_submission(delivery.reply_to, delivery.correlation_id, accepted)
-        return True
-
-    def _handle(self, tick: Tick, body: MessageBody) -> None:
-        match body:
-            case CancelRunsMessage():
-                commands.handle_cancel_runs(tick, body)
-            case WakeupMessage() if not self.state.epochs.keys().isdisjoint(body.shards):
-                self.state.next_poll_at = tick.now
-                if body.event_processor:
-                    self.state.events.has_wakeups = self.state.events.is_signalled = True
-            case WakeupMessage():
-                pass  # The wakeup is for another scheduler's shards.
-            case _:
-                _MESSAGE_HANDLERS[type(body)](tick, body)
-
     @property
     def is_untouched(self) -> bool:
         """Whether the last tick raised before it had changed the in-memory state."""
@@ -272,6 +225,133 @@ class SchedulerEngine:
             return None
         self.state.quarantine_row(tick.current_row, describe_error(error), tick.now)
         return tick.current_row
+
+
+# ── The phases of a tick, in order ───────────────────────────────────────────────────────────────────────────
+
+
+def _prepare(tick: Tick, *, poll: bool) -> None:
+    """Bring the in-memory state up to date with the database, before any task changes."""
+    state = tick.state
+    state.limits.needs_rebalance = False
+    for alert in state.quarantine.take_alerts():
+        tick.alert(alert)
+    state.events.refresh(tick.tx, state.attempts, tick.now)
+    if state.events.subscriptions:
+        tick.outbox.subscription_events = []
+    if poll and is_poll_due(tick):
+        age_priorities(tick)
+        retry_quarantined_rows(tick)
+    refill_windows(tick)
+
+
+def _ingest(tick: Tick, deliveries: Sequence[Delivery], *, poll: bool) -> list[Delivery]:
+    """Apply the broker's messages, and return the submissions that must wait for the next tick."""
+    if poll and tick.state.attempts.postponed_reports:
+        apply_postponed_reports(tick)
+    postponed = _handle_deliveries(tick, deliveries)
+    if tick.state.fleet.pending_claims or tick.state.fleet.duplicates:
+        process_pending_claims(tick)
+    return postponed
+
+
+def _run_timers(tick: Tick) -> None:
+    """Handle expired timers, and the runs, commands and wakeups that are waiting in the database."""
+    poll_database(tick)
+    write_next_chunk(tick)  # A command that this completes is gone before the next poll.
+    requeue_lost_dispatches(tick)
+    handle_wakeups(tick)
+
+
+def _propagate(tick: Tick, *, poll: bool) -> None:
+    """Apply the results of finished tasks, and give the slots of finished runs to schedules and waiting runs."""
+    tick.cpu.next_phase()
+    _propagate_results(tick)
+    tick.cpu.next_phase()
+    if poll and run_due_schedules(tick):
+        _propagate_results(tick)
+    admit_next(tick)
+    unpin_lost_runs(tick)
+
+
+def _dispatch(tick: Tick) -> None:
+    """Send ready tasks to workers, and tell the other schedulers what is left."""
+    request_worker_attributes(tick)
+    tick.state.attempts.update_rates(tick.now)
+    tick.state.clean_up(tick.now)
+    tick.cpu.next_phase()
+    dispatch_ready_tasks(tick)
+    publish_demand(tick)
+
+
+def _commit(tick: Tick, sent: Sequence[str], postponed: list[Delivery]) -> tuple[TickEffects, ChangeSet]:
+    """Return the actions to perform after the commit, and the changes to write."""
+    request_schedule_refreshes(tick)
+    tick.state.quarantine_unreadable(tick.tx, tick.now)
+    has_inbox_items = notify_event_processor(tick)
+    tick.state.schedule_poll(tick.cpu.retry_at)
+    changes = tick.finalize(sent)
+    if changes.commands.new:
+        tick.runs.crash_points.append("scheduler.command-forwarded")
+    effects = TickEffects(
+        reliable_messages=[message for _, message in tick.outbox.reliable],
+        best_effort_messages=tick.outbox.best_effort,
+        large_runs=tick.runs.large,
+        postponed=postponed,
+        needs_rebalance=tick.state.limits.needs_rebalance,
+        crash_points=tick.runs.crash_points,
+        has_inbox_items=has_inbox_items,
+    )
+    return effects, changes
+
+
+# ── Steps of the phases ──────────────────────────────────────────────────────────────────────────────────────
+
+
+def _handle_deliveries(tick: Tick, deliveries: Sequence[Delivery]) -> list[Delivery]:
+    """Handle the messages, and return the submissions that must wait for the next tick."""
+    fresh = decode_deliveries(tick, deliveries)
+    tick.runs.preload_keys(
+        [
+            RunKey(body.owner, run.key, run.project or body.project)
+            for _, body in fresh
+            if isinstance(body, SubmitMessage)
+            for run in body.runs
+        ]
+    )
+    postponed: list[Delivery] = []
+    for delivery, body in fresh:
+        if not isinstance(body, SubmitMessage):
+            _handle_message(tick, body)
+        elif tick.cost.planning >= MAX_PLANNING_COST or not _submit(tick, delivery, body):
+            postponed.append(delivery)
+    return postponed
+
+
+def _submit(tick: Tick, delivery: Delivery, body: SubmitMessage) -> bool:
+    """Accept as many runs of a submission as the CPU budget allows, and return whether all were handled."""
+    partial = tick.state.runs.partial_submissions
+    accepted = handle_submit(tick, body, partial.pop(delivery.body, ()) if partial else ())
+    if len(accepted) < len(body.runs):
+        partial[delivery.body] = accepted
+        return False
+    if delivery.reply_to:
+        tick.outbox.reply_to_submission(delivery.reply_to, delivery.correlation_id, accepted)
+    return True
+
+
+def _handle_message(tick: Tick, body: MessageBody) -> None:
+    match body:
+        case CancelRunsMessage():
+            commands.handle_cancel_runs(tick, body)
+        case WakeupMessage() if not tick.state.epochs.keys().isdisjoint(body.shards):
+            tick.state.next_poll_at = tick.now
+            if body.event_processor:
+                tick.state.events.has_wakeups = tick.state.events.is_signalled = True
+        case WakeupMessage():
+            pass  # The wakeup is for another scheduler's shards.
+        case _:
+            _MESSAGE_HANDLERS[type(body)](tick, body)
 
 
 def _propagate_results(tick: Tick) -> None:

@@ -72,7 +72,7 @@ def poll_database(tick: Tick) -> None:
     chunked = {run for run, expansion in state.runs.expansions.items() if expansion.command is not None}
     for command in _iter_unquarantined(
         tick,
-        _iter_runnable_commands(tick, _with_quiet_intents(tick, pending, limit)),
+        _iter_runnable_commands(tick, _add_quiet_commands(tick, pending, limit)),
         lambda command: (command.run, command.id),
     ):
         if command.run in chunked or command.id in tick.changes.commands.done:
@@ -113,7 +113,7 @@ def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limi
     tick.cpu.next_phase()
 
 
-def _with_quiet_intents(tick: Tick, page: Sequence[RunCommand], limit: int) -> list[RunCommand]:
+def _add_quiet_commands(tick: Tick, page: Sequence[RunCommand], limit: int) -> list[RunCommand]:
     """Return a page of commands, plus the later commands of workflows that use little CPU."""
     found = {entry.id: entry for entry in page}
     for exclusion in tick.cpu.get_exclusions("run_commands") if len(page) == limit else ():
