@@ -47,7 +47,7 @@ def _grant_twice() -> Sequence[Patch]:
     original = claims._check_claim
 
     def refusal(tick: Any, worker: Any, message: Any, claim: Any) -> str | None:
-        row = tick.state.in_flight.get(claim.task)
+        row = tick.state.attempts.in_flight.get(claim.task)
         if row is not None and row.attempt == claim.attempt and row.state in LEASED_STATES:
             return None
         return original(tick, worker, message, claim)
@@ -61,7 +61,7 @@ def _apply_late_reports() -> Sequence[Patch]:
 
     def on_reports(tick: Any, message: Any) -> None:
         def current(report: Any) -> Any:
-            row = tick.state.in_flight.get(report.task)
+            row = tick.state.attempts.in_flight.get(report.task)
             return report if row is None else report.model_copy(update={"attempt": row.attempt})
 
         original(tick, message.model_copy(update={"reports": [current(report) for report in message.reports]}))
