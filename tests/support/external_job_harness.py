@@ -10,12 +10,11 @@ from unittest.mock import Mock
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker
-from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.messages.reports import AttemptOutcome
 from warrener.worker.control import run_sensor_check
 from warrener.worker.executor import Assignment
-from warrener_plugins.external.executor import load_external_executors
+from warrener_plugins.external.executor import ExternalSettings, load_external_executors
 
 
 def read_doc_example(language: str, begins: str = "") -> str:
@@ -26,7 +25,9 @@ def read_doc_example(language: str, begins: str = "") -> str:
 class ExternalJobHarness(EventsHarness):
     def __init__(self, directory: Path, name: str, options: Any) -> None:
         (file := directory / "external.yaml").write_text(json.dumps({"systems": {name: options}}))
-        settings = Settings(external_systems=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://mill")
+        settings = ExternalSettings(
+            external_systems=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://mill"
+        )
         (self.executor,) = load_external_executors(settings)
         super().__init__()
         self.launcher = FakeWorker("launcher", app=name)

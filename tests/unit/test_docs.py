@@ -13,8 +13,7 @@ from _pytest.mark import ParameterSet
 from generators import asyncapi
 from generators.__main__ import GENERATORS
 from warrener import Workflow
-from warrener.config.reference import get_descriptions
-from warrener.config.settings import Settings
+from warrener.config.reference import ALL_SETTINGS, get_descriptions
 from warrener.core.task_states import TaskState
 from warrener.messages.registry import MESSAGE_TYPES
 from warrener.scheduling.alerts import ALERT_KIND_INFO
@@ -26,7 +25,7 @@ from warrener.workflow.spec.triggers import parse_sources
 from warrener.workflow.targets_config import parse_targets_config
 from warrener.workflow.templates import filters
 from warrener_plugins.autoscaler.config import read_autoscaler_config
-from warrener_plugins.external.executor import load_external_executors
+from warrener_plugins.external.executor import ExternalSettings, load_external_executors
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -66,7 +65,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         return
     if text.startswith("systems:"):
         (tmp_path / "external.yaml").write_text(text)
-        assert load_external_executors(Settings(external_systems=tmp_path / "external.yaml"))
+        assert load_external_executors(ExternalSettings(external_systems=tmp_path / "external.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
     assert load_workflow(Workflow.from_yaml(text).to_yaml()).digest == load_workflow(text).digest
@@ -131,7 +130,7 @@ def test_documented_examples_match_example_files(example: str, page: str) -> Non
 def test_every_task_state_and_setting_is_documented() -> None:
     explained = (DOCS / "states.md").read_text()
     assert [state for state in TaskState if f"| `{state}` |" not in explained] == []
-    assert get_descriptions().keys() == Settings.model_fields.keys()
+    assert get_descriptions().keys() == ALL_SETTINGS.model_fields.keys()
 
 
 def test_every_alert_kind_is_documented_with_its_severity() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import timedelta
 from functools import cache
 from types import MappingProxyType
@@ -13,8 +14,9 @@ from typing import Any
 from pydantic_core import PydanticUndefined
 
 from warrener.config.base import ACCEPTS_FOREVER, CommonSettings
-from warrener.config.settings import Settings
+from warrener.config.settings import PLUGIN_SETTINGS, Settings
 from warrener.core.credentials import redact_url
+from warrener.plugins import PluginError
 from warrener.scheduling.alerts import redact_secrets
 from warrener.scheduling.retries import format_duration
 
@@ -25,23 +27,35 @@ _COMPUTED_DEFAULTS = {
     "host": "the host's name",
     "slots": "the number of CPUs, at least 2",
 }
+
+
+def _load_plugin_groups() -> list[type[Settings]]:
+    groups = []
+    for name in PLUGIN_SETTINGS.list_names():
+        with suppress(PluginError):  # The plug-in's own commands report this.
+            groups.append(PLUGIN_SETTINGS.load(name))
+    return list(dict.fromkeys(groups))
+
+
+_PLUGIN_GROUPS = _load_plugin_groups()
+ALL_SETTINGS: type[Settings] = type("AllSettings", (*_PLUGIN_GROUPS, Settings), {"__module__": __name__})
+"""The class that has the settings of the core and of all installed plug-ins."""
 _RETENTION_SETTINGS = frozenset(
-    name for name, field in Settings.model_fields.items() if ACCEPTS_FOREVER in field.metadata
+    name for name, field in ALL_SETTINGS.model_fields.items() if ACCEPTS_FOREVER in field.metadata
 )
 
 SETTING_GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
     {
         group.__name__.removesuffix("Settings").lower(): group
-        for group in (CommonSettings, *reversed(Settings.__bases__))
+        for group in (CommonSettings, *reversed(Settings.__bases__), *_PLUGIN_GROUPS)
     }
 )
 """The settings classes, by group name."""
 
 
 def list_setting_names(group: type[CommonSettings]) -> list[str]:
-    """Return the names of a group's own settings, without those that it inherits from `CommonSettings`."""
-    common = () if group is CommonSettings else CommonSettings.model_fields
-    return [name for name in group.model_fields if name not in common]
+    """Return the names of a group's own settings, without those that it inherits."""
+    return [name for name in inspect.get_annotations(group) if name in group.model_fields]
 
 
 @cache
@@ -67,7 +81,7 @@ def _parse_field_docstrings(group: type[CommonSettings]) -> dict[str, str]:
 
 def format_default(name: str) -> str:
     """Format the default value of a setting for display."""
-    return _COMPUTED_DEFAULTS.get(name) or format_value(name, Settings.model_fields[name].default)
+    return _COMPUTED_DEFAULTS.get(name) or format_value(name, ALL_SETTINGS.model_fields[name].default)
 
 
 def format_value(name: str, value: Any) -> str:

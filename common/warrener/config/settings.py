@@ -13,7 +13,7 @@ import difflib
 import os
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
@@ -28,6 +28,7 @@ from warrener.core.ids import is_valid_name
 from warrener.core.sizes import parse_size
 from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
 from warrener.core.validation import format_error_detail
+from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 from warrener.scheduling.retries import LeaseDuration, PositiveDuration
 
@@ -286,11 +287,6 @@ class SiteSettings(CommonSettings):
 
     A reference such as `secret://name` is resolved when the job is launched. The default is `<state>/secrets`.
     """
-    external_systems: OptionalPath = None
-    """The file that configures the external job systems for `warrener serve external` and `warrener up`.
-
-    The default is none.
-    """
     cgroup: str = Field(default="", max_length=1_000, pattern=r"^[A-Za-z0-9_@:./-]*$")
     """The cgroup, such as `/warrener`, under which each job gets its own cgroup to enforce its `resources`.
 
@@ -493,8 +489,6 @@ class SchedulerSettings(CommonSettings):
 
     `mincost` needs OR-Tools (`warrener[solver]`), and has no effect without it.
     """
-    autoscaler: OptionalPath = None
-    """The file of autoscaling rules by which `warrener serve autoscaler` starts and stops workers."""
     run_retention: Retention = None
     """How long finished runs and their idempotency keys stay in the database, or `forever`.
 
@@ -553,6 +547,10 @@ _NON_SETTING_VARIABLES = frozenset(
 """`WARRENER_` variables that are not settings. They are used by tests, logs, jobs and isolated functions."""
 
 
+def _list_variables(settings: Iterable[str]) -> set[str]:
+    return {f"{_PREFIX}{name.upper()}{suffix}" for name in settings for suffix in ("", FILE_SUFFIX)}
+
+
 def _format_problem_suffix(message: str) -> str:
     return f" {message}" if message.startswith("must ") else f": {message}"
 
@@ -587,11 +585,18 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
             raise InvalidSettingsError("\n".join(problems)) from error
 
     @classmethod
+    def extend(cls, settings: Settings) -> Self:
+        """Return the given settings, with the additional fields of a plug-in's subclass read from the environment."""
+        return cls.read(**vars(settings))
+
+    @classmethod
     def _reject_unknown_variables(cls, environ: Mapping[str, str]) -> None:
         """Raise `InvalidSettingsError` for unknown `WARRENER_` variables, so that a typo is not silently ignored."""
-        settings = {f"{_PREFIX}{name.upper()}" for name in cls.model_fields}
-        known = settings | {name + FILE_SUFFIX for name in settings} | _NON_SETTING_VARIABLES
+        known = _list_variables(cls.model_fields) | _NON_SETTING_VARIABLES
         unknown = sorted(name for name in environ if name.startswith(_PREFIX) and name not in known)
+        if unknown:  # Most processes have no such variable, and need not scan the installed packages.
+            known |= _list_variables(PLUGIN_SETTINGS.list_names())
+            unknown = [name for name in unknown if name not in known]
         if unknown:
             suggestions = [difflib.get_close_matches(name, known, n=1) for name in unknown]
             raise InvalidSettingsError(
@@ -600,3 +605,7 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
                     for name, match in zip(unknown, suggestions, strict=True)
                 )
             )
+
+
+PLUGIN_SETTINGS = PluginGroup("warrener.settings", "setting", Settings)
+"""The settings of plug-ins. Each entry point is named after a field, and refers to the subclass that declares it."""

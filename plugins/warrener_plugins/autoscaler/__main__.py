@@ -14,7 +14,7 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
 from warrener.runtime.service import run_service
 from warrener.runtime.watchdog import monitor_service
-from warrener_plugins.autoscaler.config import read_autoscaler_config
+from warrener_plugins.autoscaler.config import AutoscalerSettings, read_autoscaler_config
 from warrener_plugins.autoscaler.drivers import create_driver
 from warrener_plugins.autoscaler.service import AutoscalerService
 
@@ -25,12 +25,13 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     Raises:
         InvalidSettingsError: If the configuration file is not set or is invalid.
     """
-    if settings.autoscaler is None:
+    path = AutoscalerSettings.extend(settings).autoscaler
+    if path is None:
         raise InvalidSettingsError(
             "WARRENER_AUTOSCALER is not set; set it to the autoscaler's configuration file (see docs/autoscaler.md "
             "for an example)"
         )
-    config = read_autoscaler_config(settings.autoscaler)
+    config = read_autoscaler_config(path)
     drivers = {name: create_driver(name, pool, settings) for name, pool in config.pools.items()}
     rng = SystemRandom()
     instance_name = f"{settings.worker or settings.host}-{new_token(rng)}"

@@ -76,10 +76,9 @@ def check(
 
     Example: warrener workers autoscaler check autoscaler.yaml
     """
-    from warrener.config.settings import Settings
-    from warrener_plugins.autoscaler.config import read_autoscaler_config
+    from warrener_plugins.autoscaler.config import AutoscalerSettings, read_autoscaler_config
 
-    path = file or Settings.read().autoscaler
+    path = file or AutoscalerSettings.read().autoscaler
     if path is None:
         raise InvalidRequestError("specify an autoscaler FILE, or set WARRENER_AUTOSCALER")
     rules = read_autoscaler_config(path)

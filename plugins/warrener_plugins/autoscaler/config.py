@@ -10,6 +10,8 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
 
+from warrener.config.base import OptionalPath
+from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
@@ -21,6 +23,13 @@ from warrener_plugins.autoscaler.policy import ScalingPolicy
 
 _APP_QUEUE_PATTERN = re.compile(r"call\.([a-z0-9-]+)")
 _QUEUE_HINT = 'write env, stage, job, or call.APP for the functions of Worker("APP")'
+
+
+class AutoscalerSettings(Settings):
+    """Settings for the autoscaler."""
+
+    autoscaler: OptionalPath = None
+    """The file of autoscaling rules by which `warrener serve autoscaler` starts and stops workers."""
 
 
 class _StrictModel(BaseModel):

@@ -13,12 +13,12 @@ from warrener.runtime.health import OFF
 from warrener.runtime.service import run_service
 from warrener.runtime.watchdog import monitor_service
 from warrener.worker.startup import run_worker
-from warrener_plugins.external.executor import load_external_executors
+from warrener_plugins.external.executor import ExternalSettings, load_external_executors
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run the service until it is cancelled."""
-    if not (executors := load_external_executors(settings)):
+    if not (executors := load_external_executors(ExternalSettings.extend(settings))):
         raise InvalidSettingsError(
             "WARRENER_EXTERNAL_SYSTEMS is not set: set it to the file that lists the external systems to serve"
         )

@@ -13,6 +13,7 @@ from typing import Any
 from pydantic import Field
 
 from warrener.api.base import API_PREFIX
+from warrener.config.base import OptionalPath
 from warrener.config.settings import Settings
 from warrener.core.errors import (
     FailureCause,
@@ -36,6 +37,16 @@ from warrener.workflow.spec.external import LAUNCH_FUNCTION, TOKEN_ARGUMENT
 from warrener.workflow.spec.kinds import CallSpec
 
 LAUNCH_TIMEOUT_S = 120.0
+
+
+class ExternalSettings(Settings):
+    """Settings for jobs in external systems."""
+
+    external_systems: OptionalPath = None
+    """The file that configures the external job systems for `warrener serve external` and `warrener up`.
+
+    The default is none.
+    """
 
 
 class ExternalJobExecutor:
@@ -118,7 +129,7 @@ class _ExternalSystemsSpec(SpecModel):
     systems: dict[NameText, dict[str, Any]] = Field(min_length=1, max_length=100)
 
 
-def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
+def load_external_executors(settings: ExternalSettings) -> list[ExternalJobExecutor]:
     """Create an executor for each configured external system. The list is empty if no file is configured.
 
     Raises:
@@ -152,4 +163,5 @@ class ExternalSystemsProvider(ExecutorProvider):
     """Makes `warrener up` serve the configured external systems."""
 
     def create_executors(self, settings: Settings) -> dict[str, ExternalJobExecutor]:
-        return {executor.name: executor for executor in load_external_executors(settings)}
+        executors = load_external_executors(ExternalSettings.extend(settings))
+        return {executor.name: executor for executor in executors}

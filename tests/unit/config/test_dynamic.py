@@ -13,7 +13,7 @@ from pydantic import ValidationError
 
 from warrener.config.base import PRESETS
 from warrener.config.dynamic import DYNAMIC_SETTINGS, get_effective_settings, set_overrides
-from warrener.config.reference import format_value, get_descriptions
+from warrener.config.reference import ALL_SETTINGS, format_value, get_descriptions
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 
@@ -75,10 +75,10 @@ def test_dispatch_timeout_must_be_at_least_one_second() -> None:
 
 
 def test_empty_path_variable_means_unset_not_current_directory(monkeypatch: pytest.MonkeyPatch) -> None:
-    paths = [name for name, field in Settings.model_fields.items() if field.annotation == Path | None]
+    paths = [name for name, field in ALL_SETTINGS.model_fields.items() if field.annotation == Path | None]
     for name in paths:
         monkeypatch.setenv(f"WARRENER_{name.upper()}", "")
-    assert {getattr(Settings.read(), name) for name in paths} == {None}
+    assert {getattr(ALL_SETTINGS.read(), name) for name in paths} == {None}
 
 
 @pytest.mark.parametrize(

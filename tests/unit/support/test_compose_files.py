@@ -16,7 +16,7 @@ import yaml
 from tests.chaos.compose.__main__ import PORTS
 from tests.chaos.compose.credentials import make_secrets
 from tests.chaos.compose.faults import Fault, FaultKind, generate_faults
-from warrener.config.settings import Settings
+from warrener.config.reference import ALL_SETTINGS
 from warrener.messages.signing import create_keys
 
 ROOT = Path(__file__).parents[3]
@@ -55,7 +55,7 @@ def test_images_are_tagged_and_own_image_has_project_version() -> None:
 
 
 def test_every_warrener_variable_is_known_setting() -> None:
-    known = {f"WARRENER_{name.upper()}{suffix}" for name in Settings.model_fields for suffix in ("", "_FILE")}
+    known = {f"WARRENER_{name.upper()}{suffix}" for name in ALL_SETTINGS.model_fields for suffix in ("", "_FILE")}
     used = {name for service in SERVICES.values() for name in service.get("environment", {})}
     assert {name for name in used if name.startswith("WARRENER_")} <= known
     assert set(re.findall(r"WARRENER_\w+(?==)", DOCKERFILE)) <= known

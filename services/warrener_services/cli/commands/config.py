@@ -58,12 +58,12 @@ def show_settings(
     as_json: JsonOption = False,
 ) -> None:
     """Show the settings that a service started on this host would use."""
-    from warrener.config.settings import Settings
+    from warrener.config.reference import ALL_SETTINGS
 
     if preset:
         _print_preset(preset, as_json=as_json)
         return
-    settings = Settings.read()
+    settings = ALL_SETTINGS.read()
     if name:
         _explain_setting(settings, name.lower().removeprefix("warrener_"), as_json=as_json)
     else:

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from warrener.api.admin import ConfigValueView, SetConfigRequest
 from warrener.config.dynamic import DYNAMIC_SETTINGS
-from warrener.config.settings import Settings
+from warrener.config.settings import PLUGIN_SETTINGS, Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation import format_error_detail, suggest_name
 from warrener.db.rows.configuration import SettingRow
@@ -56,7 +56,7 @@ async def unset_config(name: SettingNameParam, gateway: GatewayDep) -> ConfigVal
 
 def _validate_setting(name: str, value: str | None) -> None:
     if name not in DYNAMIC_SETTINGS:
-        if name in Settings.model_fields:
+        if name in Settings.model_fields or name in PLUGIN_SETTINGS.list_names():
             raise InvalidRequestError(
                 f"{name} is read only when a service starts: set WARRENER_{name.upper()} for the service and "
                 f"restart it; only these settings can be changed at runtime: {', '.join(sorted(DYNAMIC_SETTINGS))}"
