@@ -15,10 +15,10 @@ from datetime import UTC
 from functools import partial
 from typing import Any, TypeVar
 
+from warrener.core.caches import LruCache
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.lru_cache import LruCache
 from warrener.core.validation import (
     JsonPath,
     Problem,

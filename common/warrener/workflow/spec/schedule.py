@@ -20,10 +20,10 @@ from typing import Annotated, Any, Literal, get_args
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
+from warrener.core.caches import LruCache
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.lru_cache import LruCache
 from warrener.core.shorthands import OneOrMany
 from warrener.core.timezones import DAY, SUPPORTED_YEARS, get_timezone, parse_datetime
 from warrener.core.validation import (

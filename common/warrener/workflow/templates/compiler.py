@@ -22,8 +22,8 @@ from typing import Any
 
 from jinja2 import Environment, TemplateSyntaxError, nodes
 
+from warrener.core.caches import LruCache
 from warrener.core.json_utils import Json
-from warrener.core.lru_cache import LruCache
 from warrener.core.run_states import InterimRunResult
 from warrener.core.validation import (
     MAX_PROBLEMS,

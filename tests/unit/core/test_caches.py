@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.lru_cache import LruCache
+from warrener.core.caches import LruCache
 
 
 def counted(characters: int) -> tuple[LruCache[int], list[str]]:
