@@ -1,41 +1,47 @@
-"""A least-recently-used cache that is bounded by the total length of its keys instead of their number."""
+"""Two kinds of cache that `cachetools` does not provide directly. Use its classes for all others."""
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable
+import asyncio
+from collections.abc import Awaitable, Callable
+from operator import itemgetter
 from threading import Lock
 from typing import Generic, TypeVar
+
+from cachetools import LRUCache, cached
 
 T = TypeVar("T")
 
 
-class LruCache(Generic[T]):
-    """A thread-safe cache of the results of `compute` for the most recently used strings."""
+def cache_by_text(compute: Callable[[str], T], *, capacity_chars: int) -> Callable[[str], T]:
+    """Wrap a function in a thread-safe LRU cache that is bounded by the total length of its keys.
 
-    def __init__(self, compute: Callable[[str], T], *, capacity_chars: int) -> None:
-        """Create an empty cache.
+    Args:
+        compute: The function whose results are cached. Its exceptions propagate and are not cached.
+        capacity_chars: The maximum total length of the cached keys. The results need many times as much memory.
+    """
 
-        Args:
-            compute: The function whose results are cached.
-            capacity_chars: The maximum total length of the cached keys. The results need many times as much memory.
-        """
-        self._compute, self._free_chars = compute, capacity_chars
-        self._entries: OrderedDict[str, T] = OrderedDict()
-        self._lock = Lock()
+    @cached(LRUCache(capacity_chars, getsizeof=itemgetter(0)), key=str, lock=Lock())
+    def get_size_and_result(text: str) -> tuple[int, T]:
+        return len(text), compute(text)
 
-    def __call__(self, text: str) -> T:
-        """Return the result of `compute` for a string. Exceptions propagate and are not cached."""
-        with self._lock:
-            if text in self._entries:
-                self._entries.move_to_end(text)
-                return self._entries[text]
-        result = self._compute(text)
-        with self._lock:
-            if text not in self._entries:
-                self._entries[text] = result
-                self._free_chars -= len(text)
-            while self._free_chars < 0:
-                old, _ = self._entries.popitem(last=False)
-                self._free_chars += len(old)
-        return result
+    return lambda text: get_size_and_result(text)[1]
+
+
+class TtlCache(Generic[T]):
+    """Caches the result of an expensive call for a short time. Only one caller at a time refreshes it."""
+
+    def __init__(self, ttl_s: Callable[[T], float]) -> None:
+        """Create an empty cache. `ttl_s` returns the number of seconds for which a given value stays valid."""
+        self._ttl_s = ttl_s
+        self._cached: tuple[float, T] | None = None
+        self._lock = asyncio.Lock()
+
+    async def __call__(self, load: Callable[[], Awaitable[T]]) -> T:
+        """Return the cached value if it is still valid, and otherwise call `load` to refresh it."""
+        clock = asyncio.get_running_loop().time
+        async with self._lock:
+            if self._cached is None or clock() >= self._cached[0]:
+                value = await load()
+                self._cached = clock() + self._ttl_s(value), value
+            return self._cached[1]

@@ -27,6 +27,8 @@ from io import FileIO
 from pathlib import Path
 from typing import IO, Any, BinaryIO, NamedTuple
 
+from cachetools import FIFOCache
+
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, describe_error
 from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId, is_project_name, is_run_id, is_valid_name
@@ -122,7 +124,8 @@ class ArchiveWriter:
 
     def __init__(self, directory: Path, writer: str) -> None:
         self._directory, self._writer = directory, writer
-        self._intact_sizes: dict[Path, int] = {}  # The size up to which each recently used file is known to be intact.
+        # The size up to which each recently used file is known to be intact.
+        self._intact_sizes: FIFOCache[Path, int] = FIFOCache(_MAX_TRACKED_FILES)
 
     def append(self, rows: Sequence[ArchiveRow]) -> None:
         """Append rows to the file for the day on which their run finished, and return when they are on disk.
@@ -187,10 +190,7 @@ class ArchiveWriter:
                 raise
         if not size:
             fsync_path(self._directory)
-        self._intact_sizes.pop(path, None)
         self._intact_sizes[path] = size + len(member)
-        if len(self._intact_sizes) > _MAX_TRACKED_FILES:
-            del self._intact_sizes[next(iter(self._intact_sizes))]
         return True
 
     def _is_intact(self, path: Path, size: int) -> bool:

@@ -20,6 +20,7 @@ import structlog
 from pydantic import BaseModel, ConfigDict, Field
 
 from warrener.config.settings import Settings
+from warrener.core.caches import TtlCache
 from warrener.core.errors import InvalidSettingsError, describe_error
 from warrener.runtime.sockets import AddressInUseError, open_tcp_socket, open_unix_socket, resolve_bind_address
 
@@ -82,21 +83,11 @@ class HealthChecker:
         self._service, self._name, self._checks, self._optional = service, name, checks, optional
         self._probe_age_s = probe_age_s
         self._up_since = datetime.now(UTC)
-        self._lock = asyncio.Lock()
-        self._cached: tuple[float, dict[str, DependencyHealth]] | None = None
+        self._cache: TtlCache[dict[str, DependencyHealth]] = TtlCache(lambda _: _CACHE_TTL_S)
 
     async def get_report(self) -> HealthReport:
         """Check all dependencies and return the report. Concurrent callers share one round of checks."""
-        async with self._lock:
-            now_s = asyncio.get_running_loop().time()
-            if self._cached is None or now_s - self._cached[0] > _CACHE_TTL_S:
-                errors = await asyncio.gather(*(_run_check(check) for check in self._checks.values()))
-                dependencies = {
-                    name: DependencyHealth(error=error, required=name not in self._optional)
-                    for name, error in zip(self._checks, errors, strict=True)
-                }
-                self._cached = asyncio.get_running_loop().time(), dependencies
-            dependencies = self._cached[1]
+        dependencies = await self._cache(self._check_dependencies)
         return HealthReport(
             service=self._service,
             name=self._name,
@@ -107,6 +98,13 @@ class HealthChecker:
             probe_age_s=self._probe_age_s(),
             dependencies=dependencies,
         )
+
+    async def _check_dependencies(self) -> dict[str, DependencyHealth]:
+        errors = await asyncio.gather(*(_run_check(check) for check in self._checks.values()))
+        return {
+            name: DependencyHealth(error=error, required=name not in self._optional)
+            for name, error in zip(self._checks, errors, strict=True)
+        }
 
 
 async def _run_check(check: HealthCheck) -> str:

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import structlog
 
 from warrener.broker.base import Broker, Message
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.config.settings import Settings
+from warrener.core.caches import TtlCache
 from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
 from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError, UnavailableError
@@ -63,25 +64,6 @@ class EventStreamState:
 
 
 T = TypeVar("T")
-
-
-class TtlCache(Generic[T]):
-    """Caches the result of an expensive call for a short time. Only one caller at a time refreshes it."""
-
-    def __init__(self, ttl_s: Callable[[T], float]) -> None:
-        """Create an empty cache. `ttl_s` returns the number of seconds for which a given value stays valid."""
-        self._ttl_s = ttl_s
-        self._cached: tuple[float, T] | None = None
-        self._lock = asyncio.Lock()
-
-    async def __call__(self, load: Callable[[], Awaitable[T]]) -> T:
-        """Return the cached value if it is still valid, and otherwise call `load` to refresh it."""
-        clock = asyncio.get_running_loop().time
-        async with self._lock:
-            if self._cached is None or clock() >= self._cached[0]:
-                value = await load()
-                self._cached = clock() + self._ttl_s(value), value
-            return self._cached[1]
 
 
 log = structlog.get_logger(__name__)

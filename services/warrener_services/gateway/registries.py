@@ -9,6 +9,8 @@ from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from cachetools import FIFOCache
+
 from warrener.api.admin import MemberView, PoolView, WorkerTagView, WorkerView
 from warrener.membership import tags
 from warrener.messages.control import DEMAND_TTL_S, AutoscalerStatus, MemberInfo, MembershipUpdate, SchedulerDemand
@@ -82,13 +84,10 @@ class DemandRegistry:
     """Tracks the latest demand report of each scheduler, which includes its reservations."""
 
     def __init__(self) -> None:
-        self._reports: dict[str, tuple[SchedulerDemand, datetime]] = {}
+        self._reports: FIFOCache[str, tuple[SchedulerDemand, datetime]] = FIFOCache(_MAX_SCHEDULERS)
 
     def record_report(self, report: SchedulerDemand, now: datetime) -> None:
-        self._reports.pop(report.scheduler, None)
         self._reports[report.scheduler] = report, now
-        if len(self._reports) > _MAX_SCHEDULERS:
-            del self._reports[next(iter(self._reports))]
 
     def list(self, now: datetime) -> Sequence[tuple[SchedulerDemand, datetime]]:
         """Return the unexpired reports, each with its time of arrival."""
@@ -105,19 +104,17 @@ class PoolRegistry:
     """Tracks the latest status report for each pool from the autoscaler that leads it."""
 
     def __init__(self) -> None:
-        self._reports: dict[str, tuple[AutoscalerStatus, datetime]] = {}
+        self._reports: FIFOCache[str, tuple[AutoscalerStatus, datetime]] = FIFOCache(MAX_POOLS)
 
     def record_report(self, report: AutoscalerStatus, now: datetime) -> None:
         if report.is_leader:
-            self._reports.pop(report.leader_lock, None)
             self._reports[report.leader_lock] = report, now
-        while len(self._reports) > MAX_POOLS:
-            del self._reports[next(iter(self._reports))]
 
     def list(self, now: datetime) -> Sequence[PoolView]:
         """Return all pools sorted by name, except those that have been silent for a long time."""
-        self._reports = {key: entry for key, entry in self._reports.items() if now - entry[1] < POOL_EXPIRES_AFTER}
-        views = [_build_pool_view(report, at, now) for report, at in self._reports.values()]
+        views = [
+            _build_pool_view(report, at, now) for report, at in self._reports.values() if now - at < POOL_EXPIRES_AFTER
+        ]
         return sorted(views, key=lambda pool: (pool.name, pool.host))
 
 

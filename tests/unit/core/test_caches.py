@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
-from warrener.core.caches import LruCache
+from warrener.core.caches import cache_by_text
 
 
-def counted(characters: int) -> tuple[LruCache[int], list[str]]:
+def counted(characters: int) -> tuple[Callable[[str], int], list[str]]:
     made: list[str] = []
 
     def make(text: str) -> int:
@@ -16,7 +18,7 @@ def counted(characters: int) -> tuple[LruCache[int], list[str]]:
         made.append(text)
         return len(text)
 
-    return LruCache(make, capacity_chars=characters), made
+    return cache_by_text(make, capacity_chars=characters), made
 
 
 def test_value_is_computed_once_per_key() -> None:

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from cachetools import FIFOCache
+
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.clock import Clock
 from warrener.core.kinds import TaskKind
@@ -113,7 +115,7 @@ class HeartbeatSender:
         self._seq = instance.rng.randrange(MAX_INITIAL_SEQUENCE)  # Random, so that other clients cannot guess it.
         self._announcement_count = 0
         """The number of heartbeats that have announced the earlier instances."""
-        self._sent_s: dict[int, float] = {}
+        self._sent_s: FIFOCache[int, float] = FIFOCache(_MAX_TRACKED_HEARTBEATS)
         self._last_s = float("-inf")
         self._due_now = False
 
@@ -197,8 +199,6 @@ class HeartbeatSender:
     async def _send(self, attempts: list[HeldAttempt], ended: list[EndedInstance], *, total: int) -> bool:
         self._seq += 1
         self._sent_s[self._seq] = self._instance.clock.uptime_s()
-        while len(self._sent_s) > _MAX_TRACKED_HEARTBEATS:
-            del self._sent_s[next(iter(self._sent_s))]
         identity, sources, include_attributes = self._instance.identity, self._sources, self._include_attributes
         body = Heartbeat(
             worker=identity.name,

@@ -15,7 +15,7 @@ from datetime import UTC
 from functools import partial
 from typing import Any, TypeVar
 
-from warrener.core.caches import LruCache
+from warrener.core.caches import cache_by_text
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
@@ -267,9 +267,9 @@ def _parse_text(text: str, *, accepted: bool = False) -> WorkflowDefinition:
     return _parse_definition(json.loads(text), format_location, EvaluationBudget(), accepted=accepted)
 
 
-_parse_cached = LruCache(_parse_text, capacity_chars=_CACHE_CAPACITY_CHARS)
-_load_stored_cached = LruCache(partial(_parse_text, accepted=True), capacity_chars=_CACHE_CAPACITY_CHARS)
-_parse_json_cached = LruCache(
+_parse_cached = cache_by_text(_parse_text, capacity_chars=_CACHE_CAPACITY_CHARS)
+_load_stored_cached = cache_by_text(partial(_parse_text, accepted=True), capacity_chars=_CACHE_CAPACITY_CHARS)
+_parse_json_cached = cache_by_text(
     lambda text: WorkflowDefinition.parse(json.loads(text)), capacity_chars=_CACHE_CAPACITY_CHARS
 )
 

@@ -20,7 +20,7 @@ from typing import Annotated, Any, Literal, get_args
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from warrener.core.caches import LruCache
+from warrener.core.caches import cache_by_text
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.json_utils import Json, dump_json
@@ -300,7 +300,7 @@ def _decode_rule(rule: str) -> dict[str, Json]:
     return fields if isinstance(fields, dict) and isinstance(fields.get("schedule"), dict) else {}
 
 
-load_schedule = LruCache(_load_schedule_uncached, capacity_chars=2 * _MAX_RULE_LENGTH)
+load_schedule = cache_by_text(_load_schedule_uncached, capacity_chars=2 * _MAX_RULE_LENGTH)
 """Return the schedule for a rule that `serialize_schedule` produced, or raise `InvalidWorkflowError`."""
 
 

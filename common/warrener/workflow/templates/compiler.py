@@ -22,7 +22,7 @@ from typing import Any
 
 from jinja2 import Environment, TemplateSyntaxError, nodes
 
-from warrener.core.caches import LruCache
+from warrener.core.caches import cache_by_text
 from warrener.core.json_utils import Json
 from warrener.core.run_states import InterimRunResult
 from warrener.core.validation import (
@@ -221,7 +221,7 @@ def _compile(text: str) -> Template:
     return Template(pieces, references)
 
 
-_compile_cached = LruCache(_compile, capacity_chars=256 * 1024)
+_compile_cached = cache_by_text(_compile, capacity_chars=256 * 1024)
 """The cache of compiled templates. A parsed template takes up to 60 times as much memory as its text."""
 
 
@@ -459,5 +459,5 @@ def _count_tokens(expression: str) -> int:
     return sum(1 for _ in islice(_TOKEN_PATTERN.finditer(expression), int(_MAX_ESTIMATE_S / _TOKEN_PARSE_S)))
 
 
-_estimate_cached = LruCache(_estimate_uncached, capacity_chars=4 * 1024 * 1024)
+_estimate_cached = cache_by_text(_estimate_uncached, capacity_chars=4 * 1024 * 1024)
 """The cache of estimates. A scheduler may process thousands of runs with the same definition."""

@@ -19,6 +19,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TypeVar
 
+from cachetools import FIFOCache
+
 from warrener.core.ids import TaskRef
 from warrener.db.rows.suspensions import (
     WORKER_SCOPES,
@@ -98,10 +100,10 @@ class HostFailureHistory:
 
     _succeeded_at: dict[tuple[str, str], datetime] = field(default_factory=dict)  # By task kind and host.
     # The hosts on which each task has failed, by workflow and task name.
-    _failed: dict[tuple[str, str], dict[str, datetime]] = field(default_factory=dict)
-    _crashed_instances: dict[str, None] = field(default_factory=dict)
+    _failed: FIFOCache[tuple[str, str], dict[str, datetime]] = field(default_factory=lambda: FIFOCache(_MAX_TASKS))
+    _crashed_instances: FIFOCache[str, None] = field(default_factory=lambda: FIFOCache(_MAX_TASKS))
     # For each host, the tasks that have already been counted as failures against it.
-    _blamed: dict[str, dict[TaskRef, None]] = field(default_factory=dict)
+    _blamed: dict[str, FIFOCache[TaskRef, None]] = field(default_factory=dict)
 
     def record_success(self, kind: str, host: str, now: datetime) -> None:
         _record_observation(self._succeeded_at, (kind, host), now)
@@ -114,8 +116,6 @@ class HostFailureHistory:
         """
         hosts = self._failed.setdefault((row.workflow, row.name), {})
         _record_observation(hosts, host, now)
-        if len(self._failed) > _MAX_TASKS:
-            del self._failed[next(iter(self._failed))]
         failed_on_others = len(hosts) > 1
         succeeded_on_others = any(
             kind == row.kind and other != host and now - at < FAILURE_WINDOW
@@ -127,17 +127,13 @@ class HostFailureHistory:
         """Record the crash of a worker instance, and return whether it was not known before."""
         is_first = instance_id not in self._crashed_instances
         self._crashed_instances[instance_id] = None
-        if len(self._crashed_instances) > _MAX_TASKS:
-            del self._crashed_instances[next(iter(self._crashed_instances))]
         return is_first
 
     def record_blame(self, host: str, tasks: Collection[TaskRef]) -> bool:
         """Record that these tasks count against a host, and return whether none of them had been counted before."""
-        blamed = self._blamed.setdefault(host, {})
+        blamed = self._blamed.setdefault(host, FIFOCache(_MAX_TASKS))
         is_first = blamed.keys().isdisjoint(tasks)
         blamed.update(dict.fromkeys(tasks))
-        while len(blamed) > _MAX_TASKS:
-            del blamed[next(iter(blamed))]
         return is_first
 
     def clear(self, host: str) -> None:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from cachetools import FIFOCache
+
 from warrener.scheduling.alerts import Alert, AlertKind
 
 _RETENTION = timedelta(minutes=10)
@@ -29,21 +31,19 @@ def build_stable_location(site: str, directory: str) -> str:
 class SiteDirectoryTracker:
     """The directories of each site by ID, each with the time and host of its latest heartbeat."""
 
-    _seen: dict[str, dict[str, tuple[datetime, str]]] = field(default_factory=dict)
+    _seen: FIFOCache[str, dict[str, tuple[datetime, str]]] = field(default_factory=lambda: FIFOCache(_MAX_SITES))
     _alerted: set[str] = field(default_factory=set)
 
     def record(self, site: str, directory: str, host: str, now: datetime) -> bool:
         """Record a worker's directory, and return whether the locations of the site's workers have changed."""
         if not directory:
             return False
-        known = self._seen.pop(site, {})
+        known = self._seen.get(site, {})
         directories = self._seen[site] = {
             directory_id: entry for directory_id, entry in known.items() if now - entry[0] < _RETENTION
         }
         if directory in directories or len(directories) < _MAX_DIRECTORIES:
             directories[directory] = now, host
-        while len(self._seen) > _MAX_SITES:
-            del self._seen[next(iter(self._seen))]
         return min(directories) != min(known, default=directory)
 
     def get_location(self, site: str, directory: str) -> str:
