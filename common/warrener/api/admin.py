@@ -6,8 +6,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from warrener.api.base import RequestModel, ResponseModel
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, CpuLoad, Int64, LongString, SanitizeForStorage, UtcDatetime
+from warrener.api.base import ActorRequest, ReasonText, RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.core.field_types import CpuLoad, Int64, LongString, UtcDatetime
 from warrener.core.json_utils import Json
 from warrener.messages.heartbeats import HostAttributes
 
@@ -39,7 +39,7 @@ class WorkerView(ResponseModel):
     name: LongString
     instance_id: LongString = Field(default="", description="The ID of the worker's process. A restart changes it.")
     kind: LongString
-    apps: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    apps: ResponseList[LongString] = Field(default=[])
     site: LongString
     host: LongString
     member: LongString | None = None
@@ -56,10 +56,8 @@ class WorkerView(ResponseModel):
     tag: WorkerTagView | None = None
     """The status from the worker's gossip tag, which is usually a few seconds old."""
     attributes: HostAttributes | None = None
-    dedicated: list[LongString] = Field(
-        default=[],
-        max_length=MAX_RESPONSE_ITEMS,
-        description="The classes, owners or projects to whose tasks the worker is restricted.",
+    dedicated: ResponseList[LongString] = Field(
+        default=[], description="The classes, owners or projects to whose tasks the worker is restricted."
     )
     speed: CpuLoad = Field(
         default=1.0,
@@ -71,8 +69,8 @@ class WorkerView(ResponseModel):
     limit: Int64 | None = Field(
         default=None, description="The number of slots that the worker reports it may use, or null for all."
     )
-    standby_hosts: list[LongString] = Field(
-        default=[], max_length=MAX_RESPONSE_ITEMS, description="The hosts of standby workers with the same name."
+    standby_hosts: ResponseList[LongString] = Field(
+        default=[], description="The hosts of standby workers with the same name."
     )
     suspension: SuspensionView | None = Field(default=None, description="The active suspension of the worker, if any.")
     note: LongString = Field(
@@ -99,9 +97,7 @@ class AdminFileView(ResponseModel):
     """A version of a configuration file that administrators apply. Version 0 means that none was ever applied."""
 
     version: Int64
-    file: dict[LongString, Json] = Field(
-        default={}, max_length=MAX_RESPONSE_ITEMS, description="The content of the file."
-    )
+    file: ResponseDict[Json] = Field(default={}, description="The content of the file.")
     by: LongString = ""
     at: UtcDatetime | None = None
 
@@ -109,21 +105,16 @@ class AdminFileView(ResponseModel):
 class TargetsView(AdminFileView):
     """A version of the targets file, with the targets that are paused."""
 
-    paused: dict[LongString, LongString] = Field(
-        default={}, max_length=MAX_RESPONSE_ITEMS, description="For each paused target, who paused it and why."
-    )
+    paused: ResponseDict[LongString] = Field(default={}, description="For each paused target, who paused it and why.")
 
 
-class ApplyFileRequest(RequestModel):
+class ApplyFileRequest(ActorRequest):
     """A request to apply a new version of the targets file or the scheduling file."""
 
     file: dict[str, Json] = Field(
         description="The content of the file. An empty object has the same effect as having no file."
     )
     after: int = Field(ge=0, le=2**31 - 2, description="The current version, which this file replaces.")
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The name of the user who applies the file."
-    )
 
 
 class MemberView(ResponseModel):
@@ -134,25 +125,20 @@ class MemberView(ResponseModel):
     since: UtcDatetime
     """The time at which this status began, as far as the gateway knows."""
     address: LongString = ""
-    workers: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    workers: ResponseList[LongString] = Field(default=[])
     """The member's workers, currently or when it was last seen."""
     is_query_only: bool = False
     """Whether the member is not a host, but a temporary agent that queries the pool for `warrener admin discover`."""
 
 
-class SuspensionRequest(RequestModel):
+class SuspensionRequest(ActorRequest):
     """A request to drain workers or to pause tasks."""
 
     begins_at: UtcDatetime | None = Field(default=None, description="The start time. The default is now.")
     ends_at: UtcDatetime | None = Field(
         default=None, description="The time at which the drain or pause ends automatically."
     )
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
-    )
-    reason: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=500, description="The reason for the request."
-    )
+    reason: ReasonText = ""
 
 
 class LimitView(ResponseModel):
@@ -198,30 +184,25 @@ class HoldView(ResponseModel):
     )
 
 
-class HoldRequest(RequestModel):
+class HoldRequest(ActorRequest):
     """A request to hold units of a limit for a period of time."""
 
     seconds: float = Field(
         ge=1, le=366 * 86_400, allow_inf_nan=False, description="The duration of the hold in seconds, counted from now."
     )
     units: int = Field(default=1, ge=1, le=1_000_000, strict=True)
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
-    )
-    reason: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=500, description="The reason for the request."
-    )
+    reason: ReasonText = ""
 
 
 class LimitDetailView(LimitView):
     """A limit with its holds, the first tasks that hold it, and the first tasks that are waiting for it."""
 
-    held_by: list[LimitTaskView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    holds: list[HoldView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    next: list[LimitTaskView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    held_by: ResponseList[LimitTaskView] = Field(default=[])
+    holds: ResponseList[HoldView] = Field(default=[])
+    next: ResponseList[LimitTaskView] = Field(default=[])
 
 
-class SetLimitRequest(RequestModel):
+class SetLimitRequest(ActorRequest):
     """A request to create or replace a limit."""
 
     maximum: int | None = Field(
@@ -237,12 +218,7 @@ class SetLimitRequest(RequestModel):
         strict=True,
         description="The number of tasks that may start at once after an idle period.",
     )
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
-    )
-    reason: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=500, description="The reason for the request."
-    )
+    reason: ReasonText = ""
 
 
 class PoolView(ResponseModel):
@@ -250,7 +226,7 @@ class PoolView(ResponseModel):
 
     name: LongString
     host: LongString
-    task_queues: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    task_queues: ResponseList[LongString] = Field(default=[])
     site: LongString = ""
     minimum: Int64
     maximum: Int64
@@ -282,7 +258,7 @@ _FiniteFloat = Annotated[float, Field(ge=-1e30, le=1e30, allow_inf_nan=False)]
 
 
 class FairShareView(ResponseModel):
-    """An owner's or project's recent share of a task queue (`used`), and the share that its weight gives it (`due`)."""
+    """An owner's or project's recent share of a task queue (`used`), and the share that its weight gives it (`entitled`)."""
 
     task_queue: LongString
     key: LongString
@@ -294,12 +270,10 @@ class FairShareView(ResponseModel):
 class SchedulingPolicyView(AdminFileView):
     """A version of the scheduling file, with the largest fair shares and all pauses and drains."""
 
-    shares: list[FairShareView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    paused: list[SuspensionView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    broken_reserves: list[LongString] = Field(
-        default=[],
-        max_length=MAX_RESPONSE_ITEMS,
-        description="The task queues in which other classes are using strictly reserved slots.",
+    shares: ResponseList[FairShareView] = Field(default=[])
+    paused: ResponseList[SuspensionView] = Field(default=[])
+    broken_reserves: ResponseList[LongString] = Field(
+        default=[], description="The task queues in which other classes are using strictly reserved slots."
     )
 
 
@@ -314,7 +288,7 @@ class PlannedTaskView(ResponseModel):
         default="", description="The workers of the task's queue, counted by the requirement that they do not meet."
     )
     best_worker: LongString = Field(default="", description="The matching worker with the lowest placement cost.")
-    cost_s: dict[LongString, _FiniteFloat] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
+    cost_s: ResponseDict[_FiniteFloat] = Field(default={})
     start_s: _FiniteFloat | None = None
     end_s: _FiniteFloat | None = None
     attempts: Int64 = Field(
@@ -326,7 +300,7 @@ class PlanView(ResponseModel):
     """A prediction of how a run would execute. For a large run, only the first tasks are listed."""
 
     workflow: LongString
-    tasks: list[PlannedTaskView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    tasks: ResponseList[PlannedTaskView]
     omitted: Int64 = 0
     bound: LongString = Field(description="A lower bound on the run's duration, and the reason for it.")
-    warnings: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    warnings: ResponseList[LongString] = Field(default=[])

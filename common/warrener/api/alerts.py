@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from warrener.api.base import RequestModel, ResponseModel
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, UtcDatetime
+from warrener.api.base import RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.messages.base import NameText
 from warrener.scheduling.alerts import Severity
@@ -28,14 +28,14 @@ class DeadLetterView(ResponseModel):
 class DeadLetterDetailView(DeadLetterView):
     """A dead letter with its headers, and its body as text."""
 
-    headers: dict[LongString, LongString] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
+    headers: ResponseDict[LongString] = Field(default={})
     body: LongString = ""
 
 
 class AlertView(ResponseModel):
     """An alert.
 
-    `sorted` is true once an alert processor has processed it. `repeats` counts how often it was raised again.
+    `processed` is true once an alert processor has processed it. `repeats` counts how often it was raised again.
     """
 
     id: Int64
@@ -71,7 +71,7 @@ class AlertDetailView(AlertView):
     """An alert with its log excerpt. A test alert also lists its notifications."""
 
     excerpt: LongString = ""
-    notifications: list[NotificationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    notifications: ResponseList[NotificationView] = Field(default=[])
 
 
 class AckAlertRequest(RequestModel):

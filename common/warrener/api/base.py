@@ -1,17 +1,29 @@
-"""The base classes of the REST API's request and response models.
+"""The base classes and common field types of the REST API's request and response models.
 
 Clients ignore unknown fields in responses. The gateway rejects unknown fields in requests.
 """
 
 from __future__ import annotations
 
-from pydantic import BaseModel, ConfigDict
+from typing import Annotated, TypeVar
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, LongString, SanitizeForStorage
 
 API_PREFIX = "/api/v1"
 """The path prefix of all routes of the REST API, except for the health check."""
 
 MAX_PAGE_SIZE = 1000
 """The maximum number of items in one page of a response."""
+
+T = TypeVar("T")
+ResponseList = Annotated[list[T], Field(max_length=MAX_RESPONSE_ITEMS)]
+"""A list in a response."""
+ResponseDict = Annotated[dict[LongString, T], Field(max_length=MAX_RESPONSE_ITEMS)]
+"""A mapping from names to values in a response."""
+ReasonText = Annotated[str, Field(max_length=500, description="The reason for the request."), SanitizeForStorage]
+"""The reason that a user gives for a request."""
 
 
 class ResponseModel(BaseModel):
@@ -25,3 +37,11 @@ class RequestModel(BaseModel):
 
     # The build is not deferred, because FastAPI warns about incomplete models.
     model_config = ConfigDict(frozen=True, extra="forbid")
+
+
+class ActorRequest(RequestModel):
+    """The base of requests that are recorded with the name of the user who made them."""
+
+    by: Annotated[str, SanitizeForStorage] = Field(
+        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
+    )

@@ -6,8 +6,13 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
-from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseModel
-from warrener.api.schedules import ActorRequest
+from warrener.api.base import (
+    MAX_PAGE_SIZE,
+    ActorRequest,
+    RequestModel,
+    ResponseList,
+    ResponseModel,
+)
 from warrener.core.credentials import SecretReference
 from warrener.core.field_types import (
     MAX_RESPONSE_ITEMS,
@@ -33,7 +38,6 @@ ConsumerType = Literal["trigger", "source"]
 ConsumerAction = Literal["pause", "resume", "replay", "discard"]
 LineageDirection = Literal["upstream", "downstream"]
 _Checks = Annotated[dict[TopicText, CheckResult], Field(max_length=50)]
-_Names = Annotated[list[ShortString], Field(max_length=MAX_RESPONSE_ITEMS)]
 
 
 class AnnouncementRequest(RequestModel):
@@ -91,10 +95,10 @@ class PartitionView(ResponseModel):
     task: LongString | None = None
     attempt: Int64 | None = None
     reason: LongString = ""
-    consumed_by: _Names = Field(
+    consumed_by: ResponseList[ShortString] = Field(
         default=[], description="The first runs that this version triggered or that waited for it."
     )
-    sources: list[SequenceNumber] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    sources: ResponseList[SequenceNumber] = Field(default=[])
 
 
 class DatasetView(ResponseModel):
@@ -114,10 +118,10 @@ class DatasetDetailView(DatasetView):
     """
 
     newest: list[PartitionView] = Field(max_length=MAX_PAGE_SIZE)
-    produced_by: _Names
-    starts: _Names
-    awaited_by: _Names
-    lineage: list[PartitionView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    produced_by: ResponseList[ShortString]
+    starts: ResponseList[ShortString]
+    awaited_by: ResponseList[ShortString]
+    lineage: ResponseList[PartitionView] = Field(default=[])
     truncated: bool = Field(default=False, description="Whether the lineage was truncated.")
 
 
@@ -176,8 +180,8 @@ class ApplySourcesRequest(ActorRequest):
 class ApplySourcesResponse(ResponseModel):
     """The changes and warnings that result from applying a file of event sources."""
 
-    changes: list[LongString] = Field(max_length=MAX_RESPONSE_ITEMS)
-    warnings: list[MessageText] = Field(max_length=MAX_RESPONSE_ITEMS)
+    changes: ResponseList[LongString]
+    warnings: ResponseList[MessageText]
 
 
 class ConsumerView(ResponseModel):
@@ -322,5 +326,5 @@ class EventPage(ResponseModel):
     """A page of events in order, each with its offset. Pass the page's `offset` as `after` to get the next page."""
 
     subscription: ShortString
-    events: list[dict[str, Json]] = Field(max_length=MAX_RESPONSE_ITEMS)
+    events: ResponseList[dict[str, Json]]
     offset: SequenceNumber

@@ -6,9 +6,16 @@ from typing import Annotated
 
 from pydantic import ConfigDict, Field
 
-from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseModel
+from warrener.api.base import (
+    MAX_PAGE_SIZE,
+    ReasonText,
+    RequestModel,
+    ResponseDict,
+    ResponseList,
+    ResponseModel,
+)
 from warrener.api.tasks import TaskView
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, SanitizeForStorage, UtcDatetime
+from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
@@ -20,7 +27,7 @@ TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForSt
 class RunCommandRequest(RequestModel):
     """The base of run commands. The user's name and reason are recorded in the run's audit log."""
 
-    reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500)
+    reason: ReasonText = ""
     name: Annotated[str, SanitizeForStorage] = Field(
         default="", max_length=100, description="Your name. It is recorded as given, and is not verified."
     )
@@ -95,7 +102,7 @@ class AuditEntryView(ResponseModel):
     at: UtcDatetime
     actor: LongString | None = None
     reason: LongString | None = None
-    detail: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
+    detail: ResponseDict[Json] = Field(default={})
     problem: LongString | None = Field(default=None, description="Why the command had no effect.")
     ticket: LongString | None = Field(
         default=None, description="The ID of the command, as returned in the response to its request."
@@ -187,7 +194,7 @@ class SubmittedRun(ResponseModel):
 class SubmitResponse(ResponseModel):
     """The runs of a submission, in request order. All of them are committed."""
 
-    runs: list[SubmittedRun] = Field(max_length=MAX_RESPONSE_ITEMS)
+    runs: ResponseList[SubmittedRun]
 
 
 class BulkRunsRequest(RequestModel):
@@ -215,9 +222,7 @@ class PollResultsRequest(BulkRunsRequest):
 class BulkCancelRequest(BulkRunsRequest):
     """A request to cancel several runs, with a reason."""
 
-    reason: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=500, description="The reason, which is shown on the cancelled tasks."
-    )
+    reason: ReasonText = Field(default="", description="The reason, which is shown on the cancelled tasks.")
 
 
 class BulkCancelResult(ResponseModel):
@@ -289,18 +294,16 @@ class RunCommandResponse(RunView):
 class RunDetailView(RunView):
     """A run with its parameters and tasks. `etag` is a version tag that a client sends back to wait for a change."""
 
-    params: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
-    tags: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    params: ResponseDict[Json] = Field(default={})
+    tags: ResponseList[LongString] = Field(default=[])
     note: LongString = ""
-    counts: dict[LongString, Int64] = Field(
-        default={}, max_length=MAX_RESPONSE_ITEMS, description="The number of tasks in each state."
-    )
-    tasks: list[TaskView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    counts: ResponseDict[Int64] = Field(default={}, description="The number of tasks in each state.")
+    tasks: ResponseList[TaskView] = Field(default=[])
     omitted: Int64 = Field(
         default=0, description="The number of tasks that were omitted because of the requested limit."
     )
-    audit_log: list[AuditEntryView] = Field(
-        default=[], max_length=MAX_RESPONSE_ITEMS, description="The run's audit log of user commands, oldest first."
+    audit_log: ResponseList[AuditEntryView] = Field(
+        default=[], description="The run's audit log of user commands, oldest first."
     )
     etag: LongString = ""
 
@@ -311,5 +314,5 @@ class RunPage(ResponseModel):
     A search scans only a few thousand runs per page, so even a short or empty page can have a `next`.
     """
 
-    runs: list[RunView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    runs: ResponseList[RunView]
     next: LongString | None = None

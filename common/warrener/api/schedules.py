@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
 from pydantic import Field
 
-from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseModel
+from warrener.api.base import MAX_PAGE_SIZE, ActorRequest, ReasonText, ResponseList, ResponseModel
 from warrener.core.field_types import (
     MAX_INT32,
-    MAX_RESPONSE_ITEMS,
     Int64,
     LongString,
-    SanitizeForStorage,
     ShortString,
     UtcDatetime,
 )
@@ -21,14 +17,6 @@ from warrener.messages.base import KeyText, NameText
 
 MAX_UNCONFIRMED_RUNS = 1_000
 """The maximum number of runs that a backfill may start without confirmation."""
-
-
-class ActorRequest(RequestModel):
-    """The base of requests that are recorded with the name of the user who made them."""
-
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
-    )
 
 
 class DeployRequest(ActorRequest):
@@ -50,9 +38,7 @@ class DeployRequest(ActorRequest):
 class PauseScheduleRequest(ActorRequest):
     """A request to pause a schedule."""
 
-    reason: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=500, description="The reason for the request."
-    )
+    reason: ReasonText = ""
 
 
 class TriggerRequest(ActorRequest):
@@ -203,6 +189,6 @@ class CompactedDayView(ResponseModel):
 class OccurrencePage(ResponseModel):
     """A page of a schedule's history, latest logical time first."""
 
-    occurrences: list[OccurrenceView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    occurrences: ResponseList[OccurrenceView]
     compacted: list[CompactedDayView] = Field(default=[], max_length=MAX_PAGE_SIZE)
     next: UtcDatetime | None = Field(default=None, description="Pass this value as `before` to get the next page.")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from warrener.api.base import ResponseModel
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, UtcDatetime
+from warrener.api.base import ResponseDict, ResponseList, ResponseModel
+from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
@@ -19,7 +19,7 @@ class MapItemsView(ResponseModel):
     """
 
     size: Int64
-    counts: dict[LongString, Int64] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
+    counts: ResponseDict[Int64] = Field(default={})
 
 
 class TaskView(ResponseModel):
@@ -62,7 +62,7 @@ class TaskView(ResponseModel):
 class TaskPage(ResponseModel):
     """A page of a run's tasks, sorted by task number."""
 
-    tasks: list[TaskView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    tasks: ResponseList[TaskView]
     next: Int64 | None = Field(
         default=None, description="Pass this value as `after` to get the next page. It is null on the last page."
     )
@@ -76,9 +76,7 @@ class TaskGroupView(ResponseModel):
     """A summary of the tasks in one group of a run, or of the items of a map that have started."""
 
     name: LongString = Field(description="The name of the group or map. It is empty for the summary of all tasks.")
-    counts: dict[LongString, Int64] = Field(
-        max_length=MAX_RESPONSE_ITEMS, description="The number of tasks in each state."
-    )
+    counts: ResponseDict[Int64] = Field(description="The number of tasks in each state.")
     first_start: UtcDatetime | None = None
     last_end: UtcDatetime | None = None
 
@@ -86,7 +84,7 @@ class TaskGroupView(ResponseModel):
 class TaskGroupPage(ResponseModel):
     """The first task groups of a run. `omitted` is the number of further groups."""
 
-    groups: list[TaskGroupView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    groups: ResponseList[TaskGroupView]
     omitted: Int64 = 0
 
 
@@ -119,7 +117,7 @@ class TaskDetailView(TaskView):
     """A task with its output, its dependencies and its earlier attempts."""
 
     run: LongString
-    needs: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    needs: ResponseList[LongString] = Field(default=[])
     output: Json = None
     output_length: Int64 | None = Field(
         default=None,
@@ -131,13 +129,13 @@ class TaskDetailView(TaskView):
     usage: ResourceUsage | None = Field(
         default=None, description="The resources that the latest attempt used and requested, once it has ended."
     )
-    attempts: list[AttemptView] = Field(
+    attempts: ResponseList[AttemptView] = Field(
         default=[],
-        max_length=MAX_RESPONSE_ITEMS,
-        description="The attempts that ended without finishing the task. "
-        "The task's own fields describe the latest attempt.",
+        description=(
+            "The attempts that ended without finishing the task. The task's own fields describe the latest attempt."
+        ),
     )
-    stale_reports: list[StaleReportView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    stale_reports: ResponseList[StaleReportView] = Field(default=[])
 
 
 class LogChunkView(ResponseModel):
@@ -157,7 +155,7 @@ class LogPage(ResponseModel):
 
     attempt: Int64
     stream: LongString
-    chunks: list[LogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    chunks: ResponseList[LogChunkView]
     next: Int64
     open: bool
 
@@ -173,7 +171,7 @@ class FullLogPageView(ResponseModel):
     """A page of a full log, with both streams in the order printed. Continue from `next` until it is null."""
 
     attempt: Int64
-    chunks: list[FullLogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    chunks: ResponseList[FullLogChunkView]
     next: Int64 | None
 
 
@@ -193,7 +191,7 @@ class DependencyView(ResponseModel):
 class DependencyPage(ResponseModel):
     """The dependencies between the tasks of a run."""
 
-    needs: list[DependencyView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    needs: ResponseList[DependencyView]
 
 
 class TaskExplanationView(ResponseModel):
@@ -210,4 +208,4 @@ class RunExplanationView(ResponseModel):
     run: LongString
     state: LongString
     explanation: LongString
-    tasks: list[TaskExplanationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    tasks: ResponseList[TaskExplanationView] = Field(default=[])

@@ -9,10 +9,9 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path, Query
 
-from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.base import MAX_PAGE_SIZE, ActorRequest
 from warrener.api.runs import SubmittedRun
 from warrener.api.schedules import (
-    ActorRequest,
     BackfillRequest,
     BackfillView,
     DeployRequest,

@@ -9,7 +9,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SCHEDULE_NAME, SchedulesHarness
-from warrener.api.schedules import ActorRequest
+from warrener.api.base import ActorRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener_services.gateway.routes import schedules as routes
 
