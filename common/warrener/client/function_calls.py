@@ -85,13 +85,9 @@ class RemoteFunction:
                 "`warrener admin archive list` shows archived runs"
             )
         cancelled = result.state == RunState.CANCELLED
-        cause = (
-            FailureCause(result.cause)
-            if result.cause in set(FailureCause)
-            else FailureCause.CANCELLED
-            if cancelled
-            else FailureCause.ERROR
-        )
+        cause = FailureCause.CANCELLED if cancelled else FailureCause.ERROR
+        if result.cause in set(FailureCause):
+            cause = FailureCause(result.cause)
         message = result.message or f"the run {'was ' * cancelled}{result.state}"
         raise TaskFailedError(cause, f"{self.name} (run {result.run}): {message}", exit_code=result.exit_code)
 

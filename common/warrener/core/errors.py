@@ -184,6 +184,16 @@ class TaskFailedError(WarrenerError):
         super().__init__(message)
 
 
+class TargetDownError(TaskFailedError):
+    """The service that a task needs is unavailable.
+
+    The task waits until the service's circuit breaker closes, and does not use up a retry.
+    """
+
+    def __init__(self, message: str) -> None:
+        super().__init__(FailureCause.TARGET_DOWN, message)
+
+
 def explain_connection_error(text: str) -> str:
     """Translate a connection error from the system or a library into plain language. Other text is unchanged."""
     for fragment, explanation in _CONNECTION_ERROR_EXPLANATIONS:
@@ -218,11 +228,8 @@ def describe_error(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-class TargetDownError(TaskFailedError):
-    """The service that a task needs is unavailable.
-
-    The task waits until the service's circuit breaker closes, and does not use up a retry.
-    """
-
-    def __init__(self, message: str) -> None:
-        super().__init__(FailureCause.TARGET_DOWN, message)
+def flatten_exceptions(error: BaseException) -> list[BaseException]:
+    """Return the leaf exceptions of a possibly nested exception group."""
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [cause for inner in error.exceptions for cause in flatten_exceptions(inner)]

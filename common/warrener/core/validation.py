@@ -13,7 +13,8 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-Json = Any
+from warrener.core.json_utils import Json
+
 JsonPath = tuple[str | int, ...]
 """The location of a value in a JSON document, as the keys and list indexes that lead to it."""
 
@@ -110,7 +111,7 @@ def sort_problems(problems: Iterable[Problem], definition: Json) -> list[Problem
 
 def suggest_name(unknown: object, known_names: Iterable[object]) -> str:
     """Return `; did you mean 'x'?` if a known name is similar to the unknown one, or else an empty string."""
-    candidates = [str(name) for _, name in zip(range(MAX_SUGGESTION_CANDIDATES), known_names, strict=False)]
+    candidates = [str(name) for name in islice(known_names, MAX_SUGGESTION_CANDIDATES)]
     matches = difflib.get_close_matches(str(unknown)[:40], candidates, n=1, cutoff=0.6)
     return f"; did you mean '{format_name(matches[0])}'?" if matches else ""
 
@@ -303,7 +304,7 @@ def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR091
     if kind in ("value_error", "assertion_error"):
         return str(context["error"])
     if kind in _BOUND_DESCRIPTIONS:
-        return f"must be {_BOUND_DESCRIPTIONS[kind]} {context[_BOUND_CONTEXT_KEYS[kind]]}, not {format_name(value)}"
+        return f"must be {_BOUND_DESCRIPTIONS[kind].format_map(context)}, not {format_name(value)}"
     if kind == "string_pattern_mismatch":
         return (
             f"{describe_value(value)} is not valid: "
@@ -328,10 +329,11 @@ def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR091
 
 
 _BOUND_DESCRIPTIONS = {
-    "greater_than_equal": "at least", "greater_than": "more than",
-    "less_than_equal": "at most", "less_than": "less than",
-}  # fmt: skip
-_BOUND_CONTEXT_KEYS = {"greater_than_equal": "ge", "greater_than": "gt", "less_than_equal": "le", "less_than": "lt"}
+    "greater_than_equal": "at least {ge}",
+    "greater_than": "more than {gt}",
+    "less_than_equal": "at most {le}",
+    "less_than": "less than {lt}",
+}
 _PATTERN_DESCRIPTIONS = {
     r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$": "a name must have 1 to 64 characters of a-z, 0-9 and -, "
     "and must not begin or end with -",

@@ -45,8 +45,11 @@ _crash_action: Callable[[], None] = _exit_process
 
 def crash_point(name: str) -> None:
     """Kill the process if this point is armed and has now been reached the configured number of times."""
-    if _armed is not None and name == _armed:
-        _record_hit()
+    global _hits_left  # noqa: PLW0603 - crash points are process-wide
+    if name == _armed:
+        _hits_left -= 1
+        if _hits_left == 0:
+            _crash_action()
 
 
 def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
@@ -77,13 +80,6 @@ def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
 def register_crash_points(points: dict[str, str]) -> None:
     """Register the crash points of a service outside the library. Call this when its module is imported."""
     CRASH_POINTS.update(points)
-
-
-def _record_hit() -> None:
-    global _hits_left  # noqa: PLW0603 - crash points are process-wide
-    _hits_left -= 1
-    if _hits_left == 0:
-        _crash_action()
 
 
 def arm_from_environment() -> None:

@@ -11,8 +11,9 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from http import HTTPStatus
 from importlib.metadata import version
 from pathlib import Path
 
@@ -35,7 +36,6 @@ _MAX_CONNECTIONS = 32
 _REQUEST_TIMEOUT_S = 5.0
 _CHECK_TIMEOUT_S = 3.0
 _CACHE_TTL_S = 1.0
-_REASONS = {200: "OK", 400: "Bad Request", 404: "Not Found", 405: "Method Not Allowed", 503: "Service Unavailable"}
 
 log = structlog.get_logger(__name__)
 
@@ -125,40 +125,30 @@ def open_health_socket(settings: Settings, name: str) -> Iterator[socket.socket 
         InvalidSettingsError: If the configured address cannot be used.
     """
     configured = settings.health
-    if configured == OFF:
-        yield None
-    elif configured.startswith("unix:"):
-        with open_unix_socket(
-            Path(configured.removeprefix("unix:").replace("//", "/")), setting=SETTING, listener="process"
-        ) as sock:
-            yield sock
-    elif configured:
-        family, address = resolve_bind_address(configured, setting=SETTING)
-        with open_tcp_socket(configured, family, address, setting=SETTING) as sock:
-            yield sock
-    else:
-        with _open_default_socket(settings.health_dir.absolute(), name) as sock:
-            yield sock
+    with ExitStack() as stack:
+        if configured == OFF:
+            yield None
+        elif configured.startswith("unix:"):
+            path = Path(configured.removeprefix("unix:").replace("//", "/"))
+            yield stack.enter_context(open_unix_socket(path, setting=SETTING, listener="process"))
+        elif configured:
+            family, address = resolve_bind_address(configured, setting=SETTING)
+            yield stack.enter_context(open_tcp_socket(configured, family, address, setting=SETTING))
+        else:
+            yield _open_default_socket(stack, settings.health_dir.absolute(), name)
 
 
-@contextmanager
-def _open_default_socket(directory: Path, name: str) -> Iterator[socket.socket | None]:
-    """Open a socket that is named after the service. If that fails, yield `None`, because it is optional."""
+def _open_default_socket(stack: ExitStack, directory: Path, name: str) -> socket.socket | None:
+    """Open a socket that is named after the service. If that fails, return `None`, because it is optional."""
     for file in (f"{name}.sock", f"{name}-{os.getpid()}.sock"):
-        opened = open_unix_socket(directory / file, setting=SETTING, listener="process")
         try:
-            sock = opened.__enter__()
+            return stack.enter_context(open_unix_socket(directory / file, setting=SETTING, listener="process"))
         except AddressInUseError:  # Another process with this name runs on this host, or is about to exit.
             continue
         except InvalidSettingsError as error:
             log.warning("health endpoint disabled", reason=str(error))
             break
-        try:
-            yield sock
-        finally:
-            opened.__exit__(None, None, None)
-        return
-    yield None
+    return None
 
 
 async def serve_health(health: HealthChecker, sock: socket.socket) -> None:
@@ -217,7 +207,7 @@ async def _route_request(health: HealthChecker, line: list[str]) -> tuple[int, s
 def _format_response(status: int, body: str, *, with_body: bool) -> bytes:
     content = body.encode() + b"\n"
     head = (
-        f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n"
-        "Cache-Control: no-store\r\nConnection: close\r\n\r\n"
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: application/json\r\n"
+        f"Content-Length: {len(content)}\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n"
     )
     return head.encode() + (content if with_body else b"")

@@ -10,8 +10,6 @@ import structlog
 
 from warrener.core.credentials import redact_passwords
 
-LEVELS = ("debug", "info", "warning", "error")
-
 _OWN_LOGGERS = ("warrener", "warrener_services", "warrener_plugins")
 _NOISY_LOGGERS = (
     "aio_pika",
@@ -58,10 +56,9 @@ def configure_logs(level: str = "info", *, stream: TextIO | None = None) -> None
     set_level(level)
 
 
-def set_level(level: str) -> bool:
-    """Set the log level, and return whether it changed."""
+def set_level(level: str) -> None:
+    """Set the log level."""
     root, new_level = logging.getLogger(), logging.getLevelNamesMapping()[level.upper()]
-    before = logging.getLogger(_OWN_LOGGERS[0]).level
     # Records from a user's function go into its task's log regardless of this level, so the root logger must pass them.
     root.setLevel(min(logging.INFO, new_level))
     for handler in root.handlers:
@@ -70,7 +67,6 @@ def set_level(level: str) -> bool:
         logging.getLogger(name).setLevel(new_level)
     for name in _NOISY_LOGGERS:
         logging.getLogger(name).setLevel(max(logging.WARNING, new_level))
-    return new_level != before
 
 
 def hide_passwords(_logger: object, _method: str, line: Any) -> str:

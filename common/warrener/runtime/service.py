@@ -22,7 +22,7 @@ from typing import Any
 import structlog
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.core.errors import InvalidRequestError, WarrenerError, flatten_exceptions
 from warrener.membership.discovery import discover_settings
 from warrener.membership.serf.agent import run_configured_agent
 from warrener.runtime.config_sync import sync_dynamic_config
@@ -108,7 +108,7 @@ async def _supervise(main: Callable[[], Coroutine[Any, Any, None]], name: str, s
         stopping_s = loop.time()
         log.info("stopping", service=name, signal=signum.name, seconds=stop_timeout.total_seconds())
         task.cancel()
-        loop.call_later(stop_timeout.total_seconds(), _force_exit, name, "the stop timeout expired")
+        schedule_forced_exit(stop_timeout, name)
 
     _reset_signals_after_fork()
     for signum in _SIGNALS:
@@ -165,7 +165,7 @@ async def collect_garbage_periodically() -> None:
 def _get_exit_code(name: str, error: BaseException | None) -> int:
     if error is None:
         return EXIT_OK
-    causes = _flatten_exceptions(error)
+    causes = flatten_exceptions(error)
     expected = [cause for cause in causes if isinstance(cause, WarrenerError)]
     # One mistake can make several services fail, and reporting it once is enough.
     if expected and len(expected) == len(causes):
@@ -176,13 +176,6 @@ def _get_exit_code(name: str, error: BaseException | None) -> int:
     return EXIT_TRY_AGAIN
 
 
-def _flatten_exceptions(error: BaseException) -> list[BaseException]:
-    """Return the leaf exceptions of a possibly nested exception group."""
-    if not isinstance(error, BaseExceptionGroup):
-        return [error]
-    return [cause for inner in error.exceptions for cause in _flatten_exceptions(inner)]
-
-
 def _report_error(name: str, error: WarrenerError) -> int:
     # the final message to the user
     print(f"{name}: {'; '.join(str(error).splitlines())}", file=sys.stderr)  # noqa: T201
@@ -190,10 +183,8 @@ def _report_error(name: str, error: WarrenerError) -> int:
 
 
 def schedule_forced_exit(stop_timeout: timedelta, name: str) -> None:
-    """Force the process to exit after the stop timeout, for a shutdown that no signal has triggered."""
-    asyncio.get_running_loop().call_later(
-        stop_timeout.total_seconds(), _force_exit, name, "the stop timeout expired"
-    )  # fmt: skip
+    """Force the process to exit after the stop timeout, in case its shutdown hangs."""
+    asyncio.get_running_loop().call_later(stop_timeout.total_seconds(), _force_exit, name, "the stop timeout expired")
 
 
 def _force_exit(name: str, reason: str) -> None:

@@ -10,7 +10,7 @@ import os
 import socket
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -49,16 +49,13 @@ def open_unix_socket(path: Path, *, setting: str, listener: str) -> Iterator[soc
             f"choose a shorter WARRENER_STATE or {setting}"
         )
     _remove_stale_socket(path, setting, listener)
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         inode = _bind_private(sock, path, setting)
         try:
             sock.listen(_BACKLOG)
             yield sock
         finally:
             _remove_own_socket(path, inode)
-    finally:
-        sock.close()
 
 
 def _remove_stale_socket(path: Path, setting: str, listener: str) -> None:
@@ -99,11 +96,9 @@ def _bind_private(sock: socket.socket, path: Path, setting: str) -> int:
 
 def _remove_own_socket(path: Path, inode: int) -> None:
     """Remove the socket file, unless a later process has replaced it with its own."""
-    try:
+    with suppress(FileNotFoundError):
         if path.lstat().st_ino == inode:
             path.unlink()
-    except FileNotFoundError:
-        pass
 
 
 def parse_http_address(url: str, *, setting: str) -> tuple[str, int]:

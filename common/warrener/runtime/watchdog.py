@@ -215,18 +215,16 @@ def _build_health_checks(
 
     checks["broker"] = check_broker
     if store is not None:
-        checked_store = store
 
         async def check_store() -> str:
-            await checked_store.read(lambda tx: tx.diagnostics.list_dead_letters(1))
+            await store.read(lambda tx: tx.diagnostics.list_dead_letters(1))
             return ""
 
         checks["store"] = check_store
     if membership is not None:
-        checked_membership = membership
 
         async def check_membership() -> str:
-            await checked_membership.list_members()
+            await membership.list_members()
             return ""
 
         checks["gossip"] = check_membership

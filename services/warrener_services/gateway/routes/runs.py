@@ -141,7 +141,7 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     etag: Annotated[
         str,
         Query(
-            description="The `seen` value of the previous response. With `wait_s`, "
+            description="The `etag` value of the previous response. With `wait_s`, "
             "the response is delayed until it changes."
         ),
     ] = "",
@@ -156,7 +156,7 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
 ) -> Any:
     """Return a run with its tasks.
 
-    For long polling, set `wait_s` and pass the `seen` value of the previous response. The response is then delayed
+    For long polling, set `wait_s` and pass the `etag` value of the previous response. The response is then delayed
     until the run has changed or `wait_s` seconds have passed.
     """
     detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), max_tasks))

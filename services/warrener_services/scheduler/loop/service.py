@@ -12,7 +12,7 @@ is flushed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from datetime import timedelta
@@ -36,6 +36,7 @@ from warrener.core.errors import (
     StoreUnavailableError,
     UnavailableError,
     describe_error,
+    flatten_exceptions,
 )
 from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
@@ -124,7 +125,7 @@ class SchedulerService:
                     await self._run_session()
                     has_failed = False
                 except* (UnavailableError, FencedError) as group:
-                    for error in _flatten_errors(group):
+                    for error in flatten_exceptions(group):
                         log.warning(
                             "scheduling interrupted, reloading state from the database", reason=describe_error(error)
                         )
@@ -374,11 +375,3 @@ def _require_claim(message: Message) -> Message:
     if message.kind != DispatchBatch.KIND:
         return message
     return replace(message, headers={**message.headers, CLAIM_HEADER: "1"})
-
-
-def _flatten_errors(group: BaseExceptionGroup) -> Iterator[BaseException]:
-    for error in group.exceptions:
-        if isinstance(error, BaseExceptionGroup):
-            yield from _flatten_errors(error)
-        else:
-            yield error
