@@ -258,7 +258,7 @@ _FiniteFloat = Annotated[float, Field(ge=-1e30, le=1e30, allow_inf_nan=False)]
 
 
 class FairShareView(ResponseModel):
-    """An owner's or project's recent share of a task queue (`used`), and the share that its weight gives it (`entitled`)."""
+    """An owner's or project's recent share of a task queue (`used`), and the share for its weight (`entitled`)."""
 
     task_queue: LongString
     key: LongString
