@@ -8,48 +8,29 @@ The docstrings of the classes and fields are shown to users by the CLI and in th
 """
 
 from __future__ import annotations
+
 import difflib
 import os
 import re
 import shlex
-from collections.abc import Iterable
-from collections.abc import Mapping
+from collections.abc import Container, Iterable, Mapping
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated
-from typing import Any
-from typing import Literal
-from typing import Self
-from pydantic import AfterValidator
-from pydantic import BeforeValidator
-from pydantic import Field
-from pydantic import ValidationError
-from pydantic import ValidationInfo
-from pydantic import field_validator
-from warrener.config.base import PRESETS
-from warrener.config.base import ByteSize
-from warrener.config.base import CommaList
-from warrener.config.base import CommonSettings
-from warrener.config.base import OptionalName
-from warrener.config.base import OptionalPath
-from warrener.config.base import Retention
-from warrener.config.secret_files import FILE_SUFFIX
-from warrener.config.secret_files import read_setting_files
-from warrener.core.credentials import SECRET_NAME_PATTERN
-from warrener.core.credentials import SECRET_PREFIX
-from warrener.core.credentials import is_secret_reference
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, ValidationInfo, field_validator
+
+from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
+from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
+from warrener.core.credentials import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
 from warrener.core.sizes import parse_size
-from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.task_queues import is_target_name
-from warrener.core.task_queues import qualify_with_account
+from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
 from warrener.core.validation import format_error_detail
 from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
-from warrener.scheduling.retries import LeaseDuration
-from warrener.scheduling.retries import PositiveDuration
-from collections.abc import Container
+from warrener.scheduling.retries import LeaseDuration, PositiveDuration
 
 _TARGET_URL = re.compile(
     r"(?P<scheme>[a-z][a-z0-9+.-]*)://([A-Za-z0-9._-]+@)?(?P<host>[A-Za-z0-9._-]*)(:(?P<port>[0-9]{1,5}))?"
