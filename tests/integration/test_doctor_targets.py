@@ -40,7 +40,7 @@ async def checked(settings: Settings, within_s: float = 60) -> str:
 @pytest.mark.usefixtures("sshd")
 async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
     url = make_ssh_settings(tmp_path).target_url
-    assert f"well job host: {url} responds" in await seen(make_ssh_settings(tmp_path))
+    assert f"ok job host: {url} responds" in await seen(make_ssh_settings(tmp_path))
     assert "known_hosts is missing" in await seen(make_ssh_settings(tmp_path, ssh=tmp_path))
     assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, target_python="no-python"))
     (tmp_path / "file").touch()
@@ -104,7 +104,7 @@ async def test_check_runs_job_with_one_login_on_noisy_single_session_host(slurm:
         found = await checked(make_ssh_settings(tmp_path, server, batch_system="slurm"))
     assert "warning login shell: its startup files print 8 bytes" in found
     assert "warning sessions: the host allows only one" in found
-    assert "well test job: it ran on " in found
+    assert "ok test job: it ran on " in found
     assert (server.directory / "sshd.log").read_text().count("Accepted publickey") == 1
     assert not [*tmp_path.glob("there/attempts/*"), *tmp_path.glob("there/batches/w*")]
 
