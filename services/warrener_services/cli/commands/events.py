@@ -1,18 +1,16 @@
-"""Commands for external input: `warrener events ingest` and `signal`, and `warrener tasks defer` and `complete`."""
+"""`warrener events`, with the commands `signal` and `ingest`."""
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.formatting.terminal import print_result
-from warrener_services.cli.groups import command, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, ProjectOption, open_client, parse_json_argument
 
 _EPILOG = """
@@ -23,23 +21,8 @@ _EPILOG = """
 
 The last example wakes the tasks that have awaits: {event: paid, key: order-7}.
 """
-_DEFER_EPILOG = """
-[bold]In the job of a task that has defer: {timeout: 1d}[/bold]
-  order-sample --token "$(warrener tasks defer)"
-
-[bold]Later, from any machine[/bold]
-  warrener tasks complete TOKEN --output '{"purity": 0.98}'
-  curl --json '{"output": 0.98}' GATEWAY/api/v1/callbacks/TOKEN
-"""
 _MAX_BATCH_EVENTS, _MAX_BATCH_CHARS = 500, 100_000
 _MAX_LINE_BYTES = 1024 * 1024
-_CALLBACK_MESSAGES = {
-    "accepted": "The result was accepted.",
-    "duplicate": "A result was already submitted, so this one was ignored.",
-    "late": "The result arrived too late. It was recorded with the task, but not applied.",
-}
-
-
 _GROUP_EPILOG = """
 [bold]Examples[/bold]
   warrener events signal paid --key order-7
@@ -112,36 +95,3 @@ def _split_into_batches(lines: Iterator[str]) -> Iterator[list[str]]:
             batch, size = [], 0
     if batch:
         yield batch
-
-
-@command(_DEFER_EPILOG)
-def defer() -> None:
-    """Defer the current task from inside its job, and print a callback token.
-
-    The task stays open until an external system completes it with the token.
-    """
-    token, output = os.environ.get("WARRENER_DEFER_TOKEN"), os.environ.get("WARRENER_OUTPUT")
-    if not token or not output:
-        raise InvalidRequestError(
-            "this command works only inside the job of a task that has defer: true or defer: {timeout: 1d}"
-        )
-    Path(output).write_text('{"deferred": true}', encoding="ascii")
-    typer.echo(token)
-
-
-@command(_DEFER_EPILOG)
-def complete(
-    token: Annotated[str, typer.Argument(metavar="TOKEN", help="The token from `warrener tasks defer`.")],
-    *,
-    output: Annotated[str, typer.Option(metavar="JSON", help="The output of the task.")] = "null",
-    error: Annotated[str | None, typer.Option(help="Fail the attempt with this message.")] = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Complete a deferred task with its callback token."""
-    if "/" in token:
-        raise InvalidRequestError(
-            "expected a token, not a task name; the task's job gets the token from `warrener tasks defer`"
-        )
-    with open_client() as client:
-        response = client.complete(token, parse_json_argument(output, "--output"), error=error)
-    print_result(response, _CALLBACK_MESSAGES[response.result], as_json=as_json)

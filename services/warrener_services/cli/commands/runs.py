@@ -1,4 +1,4 @@
-"""`warrener runs list`, `warrener status`, `warrener cancel` and `warrener why`."""
+"""`warrener runs`, `warrener status`, `warrener cancel` and `warrener why`."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from warrener_services.cli.formatting.terminal import (
     print_json,
     print_line,
     print_rendered_table,
+    print_result,
     print_stderr,
     render_state,
 )
@@ -23,6 +24,7 @@ from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import (
     JsonOption,
     RunOrTaskArgument,
+    RunReasonOption,
     RunsArgument,
     TaskArgument,
     WatchOption,
@@ -31,7 +33,7 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.api.runs import RunPage, RunView
+    from warrener.api.runs import RunCommandResponse, RunPage, RunView
     from warrener.client.sync_client import Client
 
 
@@ -171,6 +173,115 @@ def _validate_states(states: list[str]) -> list[str]:
                 f"--state {state}: there is no such state{suggest_name(state, RunState)}; use {', '.join(RunState)}"
             )
     return states
+
+
+_PAUSE_SCOPES = ("workflow", "class", "kind", "owner", "project", "limit", "site", "target", "host", "worker")
+RunOrScopeArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="RUN",
+        help="A run ID, a unique prefix of one, or `last`. Or SCOPE=NAME, "
+        f"where SCOPE is one of {', '.join(_PAUSE_SCOPES)}.",
+    ),
+]
+
+_PAUSE_EPILOG = """
+[bold]Examples[/bold]
+  warrener runs pause 01h8xk2m --reason "the disk is full"
+  warrener runs pause class=batch
+
+Running tasks continue, and deadlines still apply.
+"""
+
+
+_UPDATE_EPILOG = """
+[bold]Examples[/bold]
+  warrener runs update 01h8xk2m --priority 9
+  warrener runs update 01h8xk2m -p year=2014
+  warrener runs update 01h8xk2m/plot --field timeout=2h
+
+Tasks that have started are not affected. To run them again with changes, use `warrener rerun RUN --with FILE`.
+"""
+
+
+@runs_group.command(epilog=_PAUSE_EPILOG)
+def pause(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
+    """Stop starting new tasks for a run, or for a class, owner or other scope."""
+    if "=" in run:
+        _pause_or_resume_scope(run, reason, as_json=as_json)
+        return
+    message = "{} is paused. To resume it: warrener runs resume {}"
+    send_run_command(lambda client: client.pause(run, reason=reason), message, as_json=as_json)
+
+
+@runs_group.command()
+def resume(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
+    """Resume a paused run, class, owner or other scope.
+
+    Example: warrener runs resume 01h8xk2m
+    """
+    if "=" in run:
+        _pause_or_resume_scope(run, None, as_json=as_json)
+        return
+    message = "{} is resumed. To follow it: warrener status {} --watch"
+    send_run_command(lambda client: client.resume(run, reason=reason), message, as_json=as_json)
+
+
+def _pause_or_resume_scope(selector: str, reason: str | None, *, as_json: bool) -> None:
+    """Pause the scope that a selector such as `class=batch` names, or resume it if `reason` is `None`."""
+    scope, _, name = selector.partition("=")
+    if scope not in _PAUSE_SCOPES:
+        raise InvalidRequestError(
+            f"{selector[:40]!r} cannot be paused; the scope before = must be one of {', '.join(_PAUSE_SCOPES)}"
+        )
+    with open_client() as client:
+        done = client.resume_all(scope, name) if reason is None else client.pause_all(scope, name, reason=reason)
+    message = "is resumed" if reason is None else f"is paused until `warrener runs resume {selector}`"
+    print_result(done, f"The {scope} {name} {message}.", as_json=as_json)
+
+
+@runs_group.command(epilog=_UPDATE_EPILOG)
+def update(
+    run: RunOrTaskArgument,
+    task: TaskArgument = None,
+    *,
+    param: Annotated[
+        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter. Repeatable.")
+    ] = None,
+    priority: Annotated[int | None, typer.Option(min=0, max=9, help="Set the priority.")] = None,
+    field: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=VALUE", help="Set a field of the task to a YAML value. Repeatable."),
+    ] = None,
+    reason: RunReasonOption = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Change a run's parameters or priority, or the fields of one task."""
+    from warrener_services.cli.parsing import parse_pairs
+
+    params, fields = parse_pairs("--param", param or []), parse_pairs("--field", field or [])
+    name, task = split_run_and_task(run, task)
+    if task is not None:
+        if params:
+            raise InvalidRequestError("--param applies to the whole run; omit the task")
+        if priority is not None:
+            fields, priority = {**fields, "priority": priority}, None
+    elif fields:
+        raise InvalidRequestError("--field applies to a task; specify RUN/TASK")
+    if not (params or fields or priority is not None):
+        raise InvalidRequestError("nothing to update; use --param, --priority or --field")
+    send_run_command(
+        lambda client: client.change(
+            name, params=params, priority=priority, task=task, fields=fields, reason=reason
+        ), "Updated {}. The change applies to tasks and map items that start from now on.", as_json=as_json,
+    )  # fmt: skip
+
+
+def send_run_command(send: Callable[[Client], RunCommandResponse], message: str, *, as_json: bool) -> None:
+    """Send a run command, and print `message` or, if the command is still pending, the reason for that."""
+    with open_client() as client:
+        run = send(client)
+    print_result(run, run.pending or message.format(run.id, run.id), as_json=as_json)
 
 
 @command(_STATUS_EPILOG)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.commands.rerun import write_rescue_file
 from warrener_services.cli.formatting.terminal import (
     OverloadReporter,
     format_duration,
@@ -170,7 +171,6 @@ def submit_definition(
     If a watched run does not succeed, a rescue file is written to `rescue_to`. The remaining `options` are passed to
     `Client.submit`.
     """
-    from warrener_services.cli.commands.run_control import write_rescue_file
     from warrener_services.cli.formatting.live_view import EXIT_RUN_FAILED, watch_run
 
     with open_client(on_busy=OverloadReporter()) as client:

@@ -1,14 +1,36 @@
-"""`warrener tasks list`, `warrener tasks summary` and `warrener logs`."""
+"""`warrener tasks` and `warrener logs`."""
 
 from __future__ import annotations
 
+import json
+import os
+from enum import StrEnum
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_stderr, print_table
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.commands.runs import send_run_command
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    print_json,
+    print_line,
+    print_result,
+    print_stderr,
+    print_table,
+)
 from warrener_services.cli.groups import command, create_group
-from warrener_services.cli.options import JsonOption, RunArgument, TaskArgument, open_client, require_run_and_task
+from warrener_services.cli.options import (
+    JsonOption,
+    RunArgument,
+    RunOrTaskArgument,
+    RunReasonOption,
+    TaskArgument,
+    open_client,
+    parse_json_argument,
+    require_run_and_task,
+)
 
 _TASKS_EPILOG = """
 [bold]Examples[/bold]
@@ -87,6 +109,145 @@ def summary(run: RunArgument, *, as_json: JsonOption = False) -> None:
     )
     if page.omitted:
         print_line(f"… and {page.omitted:,} more groups")
+
+
+_SKIP_EPILOG = """
+[bold]Examples[/bold]
+  warrener tasks skip 01h8xk2m/thumbnails    # also skips its dependents
+  warrener tasks skip 01h8xk2m/fetch --as succeeded --output '{"rows": 7}'
+"""
+_ADD_EPILOG = """
+[bold]Example[/bold]
+  warrener tasks add 01h8xk2m more.yaml
+
+Like a workflow, the file has `tasks` and optionally `workflows`. The new tasks can depend on the run's existing tasks.
+"""
+
+
+_DEFER_EPILOG = """
+[bold]In the job of a task that has defer: {timeout: 1d}[/bold]
+  order-sample --token "$(warrener tasks defer)"
+
+[bold]Later, from any machine[/bold]
+  warrener tasks complete TOKEN --output '{"purity": 0.98}'
+  curl --json '{"output": 0.98}' GATEWAY/api/v1/callbacks/TOKEN
+"""
+_CALLBACK_MESSAGES = {
+    "accepted": "The result was accepted.",
+    "duplicate": "A result was already submitted, so this one was ignored.",
+    "late": "The result arrived too late. It was recorded with the task, but not applied.",
+}
+
+
+class SkipOutcome(StrEnum):
+    """The states that a user can give to a skipped task."""
+
+    SKIPPED = "skipped"
+    SUCCEEDED = "succeeded"
+
+
+@tasks.command(epilog=_SKIP_EPILOG)
+def skip(
+    run: RunOrTaskArgument,
+    task: TaskArgument = None,
+    *,
+    outcome: Annotated[SkipOutcome, typer.Option("--as", help="The state to give the task.")] = SkipOutcome.SKIPPED,
+    output: Annotated[str | None, typer.Option(metavar="JSON", help="The task's output, with --as succeeded.")] = None,
+    reason: RunReasonOption = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Skip a waiting or failed task, or mark it as succeeded."""
+    name, task = require_run_and_task(run, task)
+    succeeded = outcome is SkipOutcome.SUCCEEDED
+    if output is not None and not succeeded:
+        raise InvalidRequestError("--output requires --as succeeded")
+    try:
+        value = None if output is None else json.loads(output)
+    except (ValueError, RecursionError) as error:
+        raise InvalidRequestError(
+            f"--output {output}: invalid JSON ({error}); a string needs quotes: '\"done\"'"
+        ) from error
+    how = "as if the task had succeeded" if succeeded else "without the task"
+    send_run_command(
+        lambda client: client.skip(name, task, succeeded=succeeded, output=value, reason=reason),
+        f"{{}} continues {how}. To follow it: warrener status {{}} --watch", as_json=as_json,
+    )  # fmt: skip
+
+
+@tasks.command()
+def approve(
+    run: RunOrTaskArgument,
+    task: TaskArgument = None,
+    *,
+    answer: Annotated[
+        list[str] | None,
+        typer.Option("--answer", "-a", metavar="NAME=VALUE", help="A value that the task asks for. Repeatable."),
+    ] = None,
+    reject: Annotated[bool, typer.Option("--reject", help="Reject the task, which makes it fail.")] = False,
+    reason: RunReasonOption = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Approve or reject a task that is waiting for approval.
+
+    Example: warrener tasks approve 01h8xk2m/review --answer copies=3
+    """
+    from warrener_services.cli.parsing import parse_pairs
+
+    name, task = require_run_and_task(run, task)
+    answers = parse_pairs("--answer", answer or [])
+    send_run_command(
+        lambda client: client.approve(name, task, answers, rejected=reject, reason=reason),
+        "{} continues. To follow it: warrener status {} --watch", as_json=as_json,
+    )  # fmt: skip
+
+
+@tasks.command(epilog=_ADD_EPILOG)
+def add(
+    run: RunArgument,
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A YAML file with tasks, or - for stdin.")],
+    *,
+    reason: RunReasonOption = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Add tasks to an existing run."""
+    from warrener_services.cli.parsing import read_mapping
+
+    added = read_mapping(file)
+    message = "Added the tasks to {}. To follow it: warrener status {} --watch"
+    send_run_command(lambda client: client.add(run, added, reason=reason), message, as_json=as_json)
+
+
+@tasks.command(epilog=_DEFER_EPILOG)
+def defer() -> None:
+    """Defer the current task from inside its job, and print a callback token.
+
+    The task stays open until an external system completes it with the token.
+    """
+    token, output = os.environ.get("WARRENER_DEFER_TOKEN"), os.environ.get("WARRENER_OUTPUT")
+    if not token or not output:
+        raise InvalidRequestError(
+            "this command works only inside the job of a task that has defer: true or defer: {timeout: 1d}"
+        )
+    Path(output).write_text('{"deferred": true}', encoding="ascii")
+    typer.echo(token)
+
+
+@tasks.command(epilog=_DEFER_EPILOG)
+def complete(
+    token: Annotated[str, typer.Argument(metavar="TOKEN", help="The token from `warrener tasks defer`.")],
+    *,
+    output: Annotated[str, typer.Option(metavar="JSON", help="The output of the task.")] = "null",
+    error: Annotated[str | None, typer.Option(help="Fail the attempt with this message.")] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Complete a deferred task with its callback token."""
+    if "/" in token:
+        raise InvalidRequestError(
+            "expected a token, not a task name; the task's job gets the token from `warrener tasks defer`"
+        )
+    with open_client() as client:
+        response = client.complete(token, parse_json_argument(output, "--output"), error=error)
+    print_result(response, _CALLBACK_MESSAGES[response.result], as_json=as_json)
 
 
 _LOGS_EPILOG = """

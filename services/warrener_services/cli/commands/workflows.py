@@ -1,4 +1,4 @@
-"""`warrener workflows schedules`, and the commands that list, show and trigger deployed workflows."""
+"""`warrener workflows`, with its commands for deployed workflows and their schedules."""
 
 from __future__ import annotations
 
