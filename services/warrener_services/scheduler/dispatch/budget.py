@@ -35,9 +35,7 @@ class DispatchBudget:
         state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
         self._tick, self._task_queue, self._load, self._workers = tick, task_queue, load, workers
         self.reserves = state.scheduling.policy.reserves.get(task_queue, {})
-        total_slots = sum([worker.slots for worker in workers]) + state.fleet.count_excess_slots(
-            task_queue, state.attempts.used_slots, tick.now
-        )
+        total_slots = state.count_queue_slots(task_queue, workers, tick.now)
         self.sites = {worker.site for worker in workers}
         self._reserved_slots = {
             name: entry.slots[task_queue] * len(self.sites) for name, entry in self.reserves.items()
@@ -48,11 +46,7 @@ class DispatchBudget:
         self._available_slots = self._total_slots = total_slots
         self._may_start_alone = True
         if state.peers.others:
-            peer_demands = [
-                entry.task_queues[task_queue]
-                for entry in state.peers.list_demands(tick.now)
-                if task_queue in entry.task_queues
-            ]
+            peer_demands = state.peers.get_queue_demands(task_queue, tick.now).values()
             self._available_slots -= sum(entry.in_flight for entry in peer_demands)
             share = (
                 self._compute_strict_share(slots)

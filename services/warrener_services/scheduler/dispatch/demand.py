@@ -200,6 +200,5 @@ def _affects_peer_shares(tick: Tick, task_queue: TaskQueue, demands: dict[TaskQu
     """Return whether total demand exceeds a task queue's slots, so that our demand affects the others' shares."""
     peers = tick.state.peers
     own = max(peers.get_published_demand(task_queue), demands[task_queue].total if task_queue in demands else 0)
-    slots = sum(worker.slots for worker in tick.state.fleet.list_available(task_queue, tick.now))
-    slots += tick.state.fleet.count_excess_slots(task_queue, tick.state.attempts.used_slots, tick.now)
-    return peers.get_peer_demand(task_queue, tick.now) + own > slots
+    slots = tick.state.count_queue_slots(task_queue, tick.state.fleet.list_available(task_queue, tick.now), tick.now)
+    return sum(demand.total for demand in peers.get_queue_demands(task_queue, tick.now).values()) + own > slots

@@ -111,12 +111,8 @@ def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
     if not (workers := state.fleet.list_available(task_queue, now)):
         return None
     sites = len({worker.site for worker in workers})
-    slots = sum(worker.slots for worker in workers) + state.fleet.count_excess_slots(
-        task_queue, state.attempts.used_slots, now
-    )
-    demands = [
-        entry.task_queues[task_queue] for entry in state.peers.list_demands(now) if task_queue in entry.task_queues
-    ]
+    slots = state.count_queue_slots(task_queue, workers, now)
+    demands = state.peers.get_queue_demands(task_queue, now).values()
     used = (
         state.attempts.queue_loads[task_queue].in_flight
         - count_reserved_in_flight(state, task_queue, sites)

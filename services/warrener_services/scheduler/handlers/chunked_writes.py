@@ -26,7 +26,7 @@ from warrener.db.changes import (
     TaskChanges,
     WorkerChanges,
 )
-from warrener.db.rows.commands import NewRunCommand, RunCommand
+from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskChange
 from warrener.scheduling.alerts import Alert
@@ -156,7 +156,7 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
             tick.runs.transition(
                 run, choose_final_transition(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
             )
-        tick.changes.commands.new.append(NewRunCommand(run.id, "release", tick.now))
+        tick.add_command(run.id, "release")
     return chunk.is_last
 
 

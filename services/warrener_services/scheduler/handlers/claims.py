@@ -61,14 +61,10 @@ def _may_have_changed(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> 
         and (
             not _serves_task(worker, row, message)
             or (uses_run_directory(row) and worker.directory_id)
-            or _has_requirements(row)
+            or row.policy.requires
         )
         for row in rows
     )
-
-
-def _has_requirements(row: TaskRow) -> bool:
-    return bool(row.policy.requires)
 
 
 def _serves_task(worker: WorkerRecord, row: TaskRow, message: ClaimBatch) -> bool:
@@ -87,7 +83,7 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
             continue
         row = tick.state.attempts.in_flight[claim.task]
         if row.state is TaskState.DISPATCHED:
-            _grant(tick, row, message)
+            _grant(tick, row, worker, message)
             pin_run_to_site(tick, row, location)
         else:  # The claim is a repeat. The worker measures its lease from this claim, so extend the lease to match.
             tick.state.attempts.leases[row.ref] = tick.config.get_lease_expiry(row, tick.now)
@@ -175,9 +171,9 @@ def can_be_claimed(tick: Tick, row: TaskRow) -> bool:
     return not drained and get_required_location(tick, row) in (None, worker.site)
 
 
-def _get_worker_location(worker: WorkerRecord | None, message: ClaimBatch) -> str:
+def _get_worker_location(worker: WorkerRecord, message: ClaimBatch) -> str:
     """Return a worker's location: its site name, with a suffix if several directories use that name."""
-    return message.site if worker is None or worker.instance_id != message.instance_id else worker.site
+    return message.site if worker.instance_id != message.instance_id else worker.site
 
 
 def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
@@ -194,14 +190,13 @@ def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
         tick.state.schedule_poll(due_at)
 
 
-def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
+def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) -> None:
     due_at = tick.config.get_lease_expiry(row, tick.now)
     tick.state.attempts.leases.pop(
         row.ref, None
     )  # Drop the extension that the dispatch got when the state was reloaded.
     tick.state.fleet.mark_responsive(message.worker)
-    worker = tick.state.fleet.get(message.worker)
-    outlives = worker is not None and worker.jobs_outlive_worker
+    outlives = worker.jobs_outlive_worker
     if outlives or row.flags:
         tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(

@@ -30,8 +30,6 @@ from warrener.db.rows.commands import (
     CANCEL_ALL_DETAIL,
     OPERATOR_CANCEL_DETAIL,
     REOPENING_ACTIONS,
-    AuditEntry,
-    NewRunCommand,
     RunCommand,
     get_operator_cancel_detail,
 )
@@ -42,7 +40,6 @@ from warrener.workflow.planning.unresolved_spec import list_switch_cases
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.pausing import (
     end_pause,
@@ -111,11 +108,11 @@ def _restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if admission.is_admitted(tick, run):
         done = _start_admitted_command(tick, run, command)
     elif run.is_finished:
-        _record_audit_entry(tick, command, "it was superseded by a newer run with the same `concurrency` key")
+        tick.audit_command(command, "it was superseded by a newer run with the same `concurrency` key")
         done = True
     elif problem := _dry_run(tick, run, command):
         tick.runs.unqueue(run)
-        _record_audit_entry(tick, command, problem)
+        tick.audit_command(command, problem)
         done = True
     else:
         return _defer_command(tick, command)
@@ -145,7 +142,7 @@ def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> boo
     done = _start_command(tick, run, command)
     if was_paused and run.id in tick.state.runs.expansions:
         # Writing the last chunk ends the pause, so the run must be paused again afterwards.
-        tick.changes.commands.new.append(NewRunCommand(run.id, "pause", tick.now))
+        tick.add_command(run.id, "pause")
     elif run.is_reopening and run.id not in tick.state.runs.expansions:
         end_pause(tick, run)
     return done
@@ -203,31 +200,19 @@ def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if command.action == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
     if command.action not in ("release", "rekey", "inherit_urgency", "admit"):
-        _record_audit_entry(tick, command, problem)
+        tick.audit_command(command, problem)
     return True
 
 
-def _record_audit_entry(tick: Tick, command: RunCommand, problem: str | None) -> None:
-    tick.changes.commands.audit_entries.append(
-        AuditEntry(command.run, command.action, tick.now, command.actor, command.reason, command.detail, problem)
-    )
-
-
 def handle_cancel_runs(tick: Tick, message: CancelRunsMessage) -> None:
-    """Cancel the listed runs that belong to the sender. Runs in other schedulers' shards get a cancel command."""
-    found = tick.tx.runs.load(message.runs)
-    for run in found.values():
-        if run.owner == message.owner and tick.state.owns(run.shard):
-            detail = get_operator_cancel_detail(run)
-            waits = tick.is_full or run.is_reopening or run.previous_state is not None or run.rerun_pending
-            if waits or not cancel_run(tick, run.id, message.reason, detail):
-                tick.changes.commands.new.append(NewRunCommand(run.id, "cancel", tick.now, message.reason, detail))
-                tick.state.next_poll_at = tick.now
-        elif run.owner == message.owner:
-            tick.changes.commands.new.append(
-                NewRunCommand(run.id, "cancel", tick.now, message.reason, get_operator_cancel_detail(run))
-            )
-            tick.outbox.wake(run.shard)
+    """Cancel the listed runs that belong to the sender. A run that cannot be cancelled in this tick gets a command."""
+    for run in tick.tx.runs.load(message.runs).values():
+        if run.owner != message.owner:
+            continue
+        detail = get_operator_cancel_detail(run)
+        waits = tick.is_full or run.is_reopening or run.previous_state is not None or run.rerun_pending
+        if waits or not tick.state.owns(run.shard) or not cancel_run(tick, run.id, message.reason, detail):
+            tick.add_command(run.id, "cancel", message.reason, detail)
 
 
 def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str | None = None) -> bool:
@@ -323,7 +308,7 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     row = _get_named_task(tick, run, command)
     if row.wait_type is not WaitType.APPROVAL:
         raise InvalidStateError(f"{row.name} is {row.state}, and is not waiting for approval")
-    if fail_if_corrupt(tick, row):
+    if tick.fail_if_corrupt(row):
         return True
     if command.action == "approve" and row.kind == TaskKind.APPROVE:
         tick.transition(
@@ -554,9 +539,7 @@ def _handle_cancel(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 def _reject_earlier_restarts(tick: Tick, run: RunRow, cancel: RunCommand) -> None:
     for other in tick.tx.commands.list_by_run(run.id):
         if other.id < cancel.id and other.action in REOPENING_ACTIONS and other.id not in tick.changes.commands.done:
-            tick.changes.commands.done.append(other.id)
-            tick.state.quarantine.remove((run.id, other.id))  # SQLite may reuse this ID for the next command.
-            _record_audit_entry(tick, other, _WITHDRAWN_MESSAGE)
+            tick.reject_command(other, _WITHDRAWN_MESSAGE)
 
 
 def _withdraw_reopening(tick: Tick, run: RunRow, cancel: RunCommand) -> bool:

@@ -24,7 +24,6 @@ from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
 from warrener.messages.control import WakeupMessage
 from warrener.scheduling.wait_state import CacheHit
 from warrener_services.scheduler.handlers.reports import fail_attempt
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.lifecycle.task_updates import restore_queue_times
@@ -61,7 +60,7 @@ def handle_wakeups(tick: Tick) -> None:
         if row is not None and wakeup.reason == WakeReason.HAND_OVER:
             with tick.cpu.step(row):
                 _release_cache_lead(tick, row, wakeup.ticket)
-        elif row is not None and row.state is TaskState.DEFERRED and not fail_if_corrupt(tick, row):
+        elif row is not None and row.state is TaskState.DEFERRED and not tick.fail_if_corrupt(row):
             with tick.cpu.step(row):
                 _wake_task(tick, row, wakeup)
     tick.current_row = None
@@ -107,7 +106,7 @@ def _resume_after_wait(tick: Tick, row: TaskRow, **wait_fields: Any) -> None:
 
 def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
     """Release the cache key of a leader that cannot start. The task then queries the cache again as a follower."""
-    if not _is_held_back(tick, row) or fail_if_corrupt(tick, row) or row.wait_state.leader_ticket != ticket:
+    if not _is_held_back(tick, row) or tick.fail_if_corrupt(row) or row.wait_state.leader_ticket != ticket:
         return
     tick.update_wait_state(row, leader_ticket=None, released_ticket=ticket, handovers=row.wait_state.handovers + 1)
     tick.add_inbox_item(InboxItemType.RELEASED, format_task_key(row.ref))

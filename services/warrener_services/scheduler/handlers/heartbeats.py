@@ -97,7 +97,8 @@ def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -
     if was_granted(
         (keys.claims, *keys.previous_claim_keys), held, heartbeat.worker, held.instance_id or heartbeat.instance_id
     ):
-        tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).stops.append(_build_unowned_stop(held))
+        stop = StopCommand(run=held.run, n=held.n, attempt=held.attempt, reason="revoked")
+        tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).stops.append(stop)
     else:
         tick.state.count_ignored("heartbeat with invalid claim token")
 
@@ -192,7 +193,3 @@ def handle_members(tick: Tick, message: MembershipUpdate) -> None:
         for row in list(tick.state.attempts.in_flight.values()):
             if row.state is TaskState.RUNNING and row.worker in lost:
                 tick.transition(row, Transition.LOSE_CONTACT)
-
-
-def _build_unowned_stop(held: AttemptModel) -> StopCommand:
-    return StopCommand(run=held.run, n=held.n, attempt=held.attempt, reason="revoked")

@@ -37,7 +37,7 @@ from operator import attrgetter
 
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
-from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, NewRunCommand, RunCommand
+from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, RunCommand
 from warrener.db.rows.limits import load_limit_maximums
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow
@@ -160,12 +160,7 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
         if command.id not in tick.changes.commands.done and (
             is_deferred or (command.id < before and command.action in REOPENING_ACTIONS)
         ):
-            tick.changes.commands.done.append(command.id)
-            tick.state.quarantine.remove((run.id, command.id))  # SQLite may reuse this ID for the next command.
-            problem = "the run was cancelled while it waited to restart"
-            tick.changes.commands.audit_entries.append(
-                AuditEntry(run.id, command.action, tick.now, command.actor, command.reason, command.detail, problem)
-            )
+            tick.reject_command(command, "the run was cancelled while it waited to restart")
     tick.runs.unqueue(run)
     tick.runs.abandon_restart(run)
 
@@ -332,8 +327,7 @@ class OriginSlots:
                 if tick.state.owns(run.shard):
                     _check_key(tick, tick.runs.get_current(run))
                 else:
-                    tick.changes.commands.new.append(NewRunCommand(run.id, "admit", tick.now))
-                    tick.outbox.wake(run.shard)
+                    tick.add_command(run.id, "admit")
 
 
 def _get_origin_maximum(row: ScheduleRow, run: RunRow) -> int | None:
@@ -393,8 +387,7 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
         elif other.state != RunState.CANCELLING and all(
             new_command[:2] != (other.id, "cancel") for new_command in tick.changes.commands.new
         ):
-            tick.changes.commands.new.append(NewRunCommand(other.id, "cancel", tick.now, reason))
-            tick.state.schedule_poll(tick.now)
+            tick.add_command(other.id, "cancel", reason)
     return [other for other in waiting if other.state not in FINAL_RUN_STATES]
 
 

@@ -21,7 +21,6 @@ from warrener.workflow.planning.definition import MAX_TOTAL_TASKS, WorkflowDefin
 from warrener.workflow.planning.revision import is_extension_of
 from warrener.workflow.planning.submission import SubmissionPlanner, build_run_row, get_run_context
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan
 from warrener_services.scheduler.lifecycle.loops import repeat_if_needed
@@ -98,10 +97,7 @@ def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool 
     """Send a command that applies a task's current priority and deadline to its child run."""
     if (child := _find_active_child(tick, row)) is not None:
         detail = dump_json({"priority": _get_child_priority(tick, row)} if with_priority else {})
-        tick.changes.commands.new.append(
-            NewRunCommand(child.id, "change", tick.now, "its parent task was changed", detail)
-        )
-        tick.state.schedule_poll(tick.now)
+        tick.add_command(child.id, "change", "its parent task was changed", detail)
 
 
 def on_parent_due(tick: Tick, row: TaskRow) -> None:
@@ -208,7 +204,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     tick.runs.save_definition(definition)
     tick.runs.add(child)
     if row.base_urgency is not None:
-        tick.changes.commands.new.append(NewRunCommand(child.id, "inherit_urgency", tick.now))
+        tick.add_command(child.id, "inherit_urgency")
     # This comes first, because the child's tasks share the slot that the parent task takes.
     _defer_to_child(tick, row, child)
     if is_large_plan(plan):
@@ -244,7 +240,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     if row.cause == FailureCause.CANCELLED and not is_done:
         tick.transition(row, Transition.CANCEL, message=f"its child run {child.id} was cancelled with it")
         return
-    if fail_if_corrupt(tick, row):
+    if tick.fail_if_corrupt(row):
         return
     if child.state == RunState.SUCCEEDED:
         _succeed_parent(tick, row, child)
@@ -359,5 +355,4 @@ def _request_cancel(tick: Tick, child: RunRow, reason: str | None, detail: str |
 def _request_command(
     tick: Tick, child: RunRow, action: CommandAction, reason: str | None, detail: str | None = None
 ) -> None:
-    tick.changes.commands.new.append(NewRunCommand(child.id, action, tick.now, reason, detail))
-    tick.state.schedule_poll(tick.now)
+    tick.add_command(child.id, action, reason, detail)

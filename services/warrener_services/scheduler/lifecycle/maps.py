@@ -89,7 +89,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
     if tick.state.maps.get(row.ref) is not None:
         _wait_for_items(tick, row)
     elif "made_by" in fields:
-        _register_map(tick, ActiveMap(MapRow(row.run, row.n, row.shard, _get_next_task_number(tick, row.run), 0)))
+        _register_map(tick, ActiveMap(MapRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0)))
         tick.transition(row, Transition.DEFER, due_at=None)
     elif "of" in fields:
         if not _end_if_upstream_empty(tick, row, followed := TaskRef(row.run, fields["of"])):
@@ -113,15 +113,11 @@ def _open_with_items(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int
     if not size:
         succeed_task(tick, row, Transition.RESOLVE, cause=None, output="[]")
         return
-    first = _get_next_task_number(tick, row.run)
+    first = tick.get_last_task_number(row.run) + 1
     _register_map(
         tick, ActiveMap(MapRow(row.run, row.n, row.shard, first, size), parse_map_policy(fields), items=items)
     )
     _wait_for_items(tick, row)
-
-
-def _get_next_task_number(tick: Tick, run: RunId) -> int:
-    return max([tick.tx.maps.get_last_task_number(run), *tick.iter_reserved_numbers(run)]) + 1
 
 
 def _register_map(tick: Tick, active_map: ActiveMap) -> None:
@@ -316,7 +312,7 @@ def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run
     tick.maps.save(row, is_new=True)  # Write the whole row, because its first task number changes.
     try:
         if not row.created:
-            start_reader(tick, template, n := _get_next_task_number(tick, run.id))
+            start_reader(tick, template, n := tick.get_last_task_number(run.id) + 1)
             row.first, row.created = n, 1
             _add_to_run_counts(tick, run, row, 1)
         elif row.ended and tick.tasks.get_changed(row.reader) is not None:

@@ -12,10 +12,9 @@ from warrener.core.ids import RunId, get_creation_key
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState, Transition
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.rows.commands import CommandAction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.tick.tick import Tick
 
 _BATCH_SIZE = 2_000
@@ -47,7 +46,7 @@ def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], N
         tick.tasks.get_current,
         (*tick.tx.tasks.list_held(run, _BATCH_SIZE, throttle.full_groups), *tick.throttles.held[run]),
     ):
-        if not _is_held(row) or fail_if_corrupt(tick, row) or tick.throttles.get_capacity(row) < 1:
+        if not _is_held(row) or tick.fail_if_corrupt(row) or tick.throttles.get_capacity(row) < 1:
             continue
         if row.kind == TaskKind.WORKFLOW:
             start_task(tick, row)
@@ -61,7 +60,7 @@ def _is_held(row: TaskRow) -> bool:
 
 def release_task(tick: Tick, row: TaskRow) -> None:
     """Release a task if it is held. A sub-workflow task has no ready queue, so its timer starts it instead."""
-    if not _is_held(row) or fail_if_corrupt(tick, row):
+    if not _is_held(row) or tick.fail_if_corrupt(row):
         return
     if row.kind == TaskKind.WORKFLOW:
         tick.tasks.mark_dirty(row)
@@ -136,7 +135,8 @@ def _forward_to_children(tick: Tick, run: RunRow, action: CommandAction) -> None
     new = [child.id for child in (*tick.runs.new.values(), *commanded.values()) if child.parent == run.id]
     children = dict.fromkeys((*tick.tx.runs.list_active_children(run.id), *new))
     reason = f"its parent run was {action}d"
-    tick.changes.commands.new += [NewRunCommand(child, action, tick.now, reason) for child in children]
+    for child in children:
+        tick.add_command(child, action, reason)
     tick.state.schedule_poll(tick.now)
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.rows.commands import NewRunCommand, RunCommand
+from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key
@@ -41,13 +41,10 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
         )
     tick.state.maps.invalidate_templates(run.id)
     if not detail:
-        tick.changes.commands.new += [
-            NewRunCommand(child, "inherit_urgency", tick.now) for child in tick.tx.runs.list_active_children(run.id)
-        ]
+        for child in tick.tx.runs.list_active_children(run.id):
+            tick.add_command(child, "inherit_urgency")
     if "only" not in detail and numbers[-1] < tick.tx.maps.get_last_task_number(run.id):
-        tick.changes.commands.new.append(
-            NewRunCommand(run.id, "inherit_urgency", tick.now, detail=dump_json({"first": numbers[-1] + 1}))
-        )
+        tick.add_command(run.id, "inherit_urgency", detail=dump_json({"first": numbers[-1] + 1}))
     return True
 
 
@@ -57,8 +54,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
     if any(
         row.base_urgency is not None or row.policy.uses_events for row in rows
     ) or tick.tx.events.inherited_urgencies.get(names):
-        tick.changes.commands.new.append(NewRunCommand(run.id, "inherit_urgency", tick.now))
-        tick.state.schedule_poll(tick.now)
+        tick.add_command(run.id, "inherit_urgency")
 
 
 def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -> None:

@@ -350,7 +350,7 @@ def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str
     (_, old), (definition, new) = _plan_run(tick, run), _plan_run(tick, revised)
     revised.groups = dump_json(definition.groups) if definition.groups else None
     numbers = {row.name: row.n for row in graph.rows.values() if row.parent is None}
-    next_number = max([tick.tx.maps.get_last_task_number(run.id), *graph.rows, *tick.iter_reserved_numbers(run.id)]) + 1
+    next_number = max([tick.get_last_task_number(run.id), *graph.rows]) + 1
     for task in new.tasks:
         if task.name not in numbers:
             numbers[task.name], next_number = next_number, next_number + 1

@@ -14,11 +14,10 @@ from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, InterimRunResult, compute_interim_result
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
-from warrener.db.rows.commands import CANCEL_ALL_DETAIL, NewRunCommand
+from warrener.db.rows.commands import CANCEL_ALL_DETAIL
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.child_runs import finish_parent_task
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.successors import (
     can_handle_failure,
     is_joining,
@@ -109,9 +108,7 @@ def propagate_task_results(tick: Tick) -> None:
 
 def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool) -> None:
     """Queue a command that cancels a run's unstarted tasks in batches, and its running tasks if `include_running`."""
-    tick.changes.commands.new.append(
-        NewRunCommand(run.id, "halt", tick.now, reason, CANCEL_ALL_DETAIL if include_running else None)
-    )
+    tick.add_command(run.id, "halt", reason, CANCEL_ALL_DETAIL if include_running else None)
     run.halted = True
     tick.runs.mark_dirty(run)
     tick.state.schedule_poll(tick.now)
@@ -151,7 +148,7 @@ def _start_final_tasks(tick: Tick, run: RunRow) -> None:
     for row in rows:
         tick.tasks.mark_dirty(row)
         row.unmet_needs -= 1
-        if fail_if_corrupt(tick, row):
+        if tick.fail_if_corrupt(row):
             continue
         store_run_outcome(tick, row, outcome)
         if not row.unmet_needs:

@@ -19,12 +19,11 @@ from collections.abc import Collection, Iterable
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
 from warrener.core.kinds import SITE_BOUND_KINDS
 from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, Transition
-from warrener.db.rows.commands import NewRunCommand, RunCommand
+from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import RunSite
@@ -112,9 +111,7 @@ def unpin_lost_runs(tick: Tick) -> None:
     for run_id in sorted(lost - pinned):
         run = tick.runs.get_for_update(run_id)
         if run is not None:
-            run.site = None
-            del tick.state.runs.sites[run_id]
-            request_rekey(tick, run_id)
+            _unpin(tick, run)
 
 
 def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
@@ -130,9 +127,7 @@ def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None
         for task_queue in SITE_BOUND_QUEUES
         for worker in tick.state.fleet.list_available(task_queue, tick.now)
     ):
-        run.site = None
-        del tick.state.runs.sites[run.id]
-        request_rekey(tick, run.id)
+        _unpin(tick, run)
 
 
 def uses_run_directory(row: TaskRow) -> bool:
@@ -227,10 +222,11 @@ def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | 
 _REKEY_BATCH_SIZE = 2_000
 
 
-def request_rekey(tick: Tick, run: RunId) -> None:
-    """Request new scheduling keys for a run's ready tasks, because what blocks their queues no longer applies."""
-    tick.changes.commands.new.append(NewRunCommand(run, "rekey", tick.now))
-    tick.state.schedule_poll(tick.now)
+def _unpin(tick: Tick, run: RunRow) -> None:
+    """Unpin a run, and request new scheduling keys for its ready tasks, which no longer wait for the site."""
+    run.site = None
+    del tick.state.runs.sites[run.id]
+    tick.add_command(run.id, "rekey")
 
 
 def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -244,7 +240,5 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         ):
             tick.update_task(row, scheduling_key=scheduling_key)
     if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):
-        tick.changes.commands.new.append(
-            NewRunCommand(run.id, "rekey", tick.now, detail=str(first + _REKEY_BATCH_SIZE))
-        )
+        tick.add_command(run.id, "rekey", detail=str(first + _REKEY_BATCH_SIZE))
     return True

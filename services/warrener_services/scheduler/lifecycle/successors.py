@@ -30,7 +30,6 @@ from warrener.workflow.planning.unresolved_spec import (
 )
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
-from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
     close_map,
@@ -77,7 +76,7 @@ def propagate_to_successors(tick: Tick) -> None:
                 continue
             if condition == ON_EACH and has_map_items(tick, need):
                 continue  # This edge was already applied when the map got its items.
-            if row is not loaded or not fail_if_corrupt(tick, row):
+            if row is not loaded or not tick.fail_if_corrupt(row):
                 apply_upstream_result(tick, need, condition, row)
 
 
@@ -86,7 +85,7 @@ def _start_chained_maps(tick: Tick) -> None:
     opened, tick.maps.opened = {row.ref: row for row in tick.maps.opened}, []
     for upstream, condition, loaded in _iter_successors(tick, opened) if opened else ():
         row = tick.tasks.get_current(loaded)
-        if condition == ON_EACH and is_joining(row) and not fail_if_corrupt(tick, row):
+        if condition == ON_EACH and is_joining(row) and not tick.fail_if_corrupt(row):
             apply_upstream_result(tick, opened[TaskRef(row.run, upstream)], condition, row)
     finished_pairs, tick.maps.finished_upstream_items = tick.maps.finished_upstream_items, []
     for need, row in finished_pairs:

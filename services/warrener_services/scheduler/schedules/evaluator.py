@@ -13,7 +13,6 @@ from zoneinfo import ZoneInfo
 
 from warrener.core.run_states import RunState
 from warrener.core.timezones import format_timestamp, get_timezone
-from warrener.db.rows.commands import NewRunCommand
 from warrener.db.rows.schedules import (
     SCHEDULE_ORIGIN,
     BackfillRow,
@@ -157,8 +156,7 @@ class ScheduleEvaluator:
         cancelled = {command.run for command in tick.changes.commands.new if command.action == "cancel"}
         for name, run in sorted(tick.runs.read_many({*self._active_runs} - cancelled).items()):
             if run.state != RunState.CANCELLING:  # A second cancellation would also stop the run's `finally` tasks.
-                tick.changes.commands.new.append(NewRunCommand(name, "cancel", self._now, reason))
-                tick.state.schedule_poll(self._now)
+                tick.add_command(name, "cancel", reason)
 
     def _start_waiting(self) -> datetime | None:
         """Start as many waiting occurrences as possible, and return when to check the remaining ones."""

@@ -17,7 +17,7 @@ from operator import attrgetter
 
 from warrener.core.ids import get_creation_key
 from warrener.core.run_states import RunState
-from warrener.db.rows.commands import NewRunCommand, RunCommand
+from warrener.db.rows.commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleRow, get_schedule_shard
 from warrener.workflow.spec.schedule import load_schedule
@@ -139,8 +139,7 @@ def _cancel_expired_run(tick: Tick, run: RunRow, reason: str) -> None:
     if run.state == RunState.CANCELLING:
         return
     if tick.is_full or not handle_command(tick, RunCommand(0, run.id, "cancel", reason)):
-        tick.changes.commands.new.append(NewRunCommand(run.id, "cancel", tick.now, reason))
-        tick.state.schedule_poll(tick.now)
+        tick.add_command(run.id, "cancel", reason)
 
 
 def run_due_schedules(tick: Tick) -> bool:

@@ -108,9 +108,7 @@ class PeerSchedulers:
         Only published demands are used, so that all schedulers compute the same result.
         """
         own = self._published.get(task_queue, _NO_DEMAND)
-        queue_demands = {
-            name: demand.task_queues.get(task_queue, _NO_DEMAND) for name, demand in self._iter_live_demands(now)
-        } | {self.name: own}
+        queue_demands = self.get_queue_demands(task_queue, now) | {self.name: own}
         assigned = self._compute_shares(task_queue, slots, own.total, now, own.weight)
         return {
             name: ReserveAllocation(assigned[name], queue_demand.unreserved_in_flight)
@@ -122,16 +120,11 @@ class PeerSchedulers:
     def _compute_shares(
         self, task_queue: TaskQueue, slots: int, own: int, now: datetime, weight: float
     ) -> dict[str, int]:
-        demands = {
-            name: demand.task_queues.get(task_queue, _NO_DEMAND).total for name, demand in self._iter_live_demands(now)
-        }
-        demands[self.name] = own
+        others = self.get_queue_demands(task_queue, now)
+        demands = {name: demand.total for name, demand in others.items()} | {self.name: own}
         if weight:
-            weights = {
-                name: demand.task_queues.get(task_queue, _NO_DEMAND).weight
-                for name, demand in self._iter_live_demands(now)
-            }
-            demands = weight_demands(slots, demands, {**weights, self.name: weight})
+            weights = {name: demand.weight for name, demand in others.items()} | {self.name: weight}
+            demands = weight_demands(slots, demands, weights)
         return divide_slots(slots, demands)
 
     def list_demands(self, now: datetime) -> list[SchedulerDemand]:
@@ -146,8 +139,9 @@ class PeerSchedulers:
                 self._used.update(demand.used)
         return self._used
 
-    def get_peer_demand(self, task_queue: TaskQueue, now: datetime) -> int:
-        return sum(demand.task_queues.get(task_queue, _NO_DEMAND).total for _, demand in self._iter_live_demands(now))
+    def get_queue_demands(self, task_queue: TaskQueue, now: datetime) -> dict[str, QueueDemand]:
+        """Return each other scheduler's demand for a task queue."""
+        return {name: demand.task_queues.get(task_queue, _NO_DEMAND) for name, demand in self._iter_live_demands(now)}
 
     def list_toggled_queues(self, task_queues: Mapping[TaskQueue, QueueDemand]) -> list[TaskQueue]:
         """Return the task queues that got their first task or lost their last since the last published demand."""
@@ -175,15 +169,8 @@ class PeerSchedulers:
 
     def get_propagated_demand(self, task_queue: TaskQueue, now: datetime) -> int:
         """Return the latest demand for a task queue that has had time to reach the other schedulers."""
-        return (
-            (
-                self._published
-                if self.get_time_since_publish(now) >= MIN_PUBLISH_INTERVAL
-                else self._previously_published
-            )
-            .get(task_queue, _NO_DEMAND)
-            .total
-        )
+        has_arrived = self.get_time_since_publish(now) >= MIN_PUBLISH_INTERVAL
+        return (self._published if has_arrived else self._previously_published).get(task_queue, _NO_DEMAND).total
 
     def _iter_live_demands(self, now: datetime) -> Iterator[tuple[str, SchedulerDemand]]:
         for name, (at, demand) in self._received.items():

@@ -19,6 +19,7 @@ from datetime import datetime, timedelta
 import structlog
 
 from warrener.core.ids import TaskRef
+from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
@@ -39,6 +40,7 @@ from warrener_services.scheduler.state.run_times import RunTimeHistory
 from warrener_services.scheduler.state.runs import Runs
 from warrener_services.scheduler.state.schedules import ScheduleTimer
 from warrener_services.scheduler.state.validation import RowQuarantine, find_row_fault
+from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
 
@@ -202,6 +204,11 @@ class SchedulerState:
 
     def owns(self, shard: int) -> bool:
         return shard in self.epochs
+
+    def count_queue_slots(self, task_queue: TaskQueue, available: Iterable[WorkerRecord], now: datetime) -> int:
+        """Return a task queue's capacity: the slots of its available workers, plus the busy slots beyond those."""
+        excess = self.fleet.count_excess_slots(task_queue, self.attempts.used_slots, now)
+        return sum([worker.slots for worker in available]) + excess
 
     def schedule_poll(self, moment: datetime | None) -> None:
         """Make sure that the database is polled no later than `moment`."""

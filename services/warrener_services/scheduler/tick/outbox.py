@@ -255,7 +255,17 @@ class TickOutbox:
 
     def _build_events_message(self, routing_key: str, events: Sequence[str]) -> Message:
         raw = f'{{"kind":"{EventBatch.KIND}","events":[{",".join(events)}]}}'.encode()
-        return self._build_message(EVENTS_EXCHANGE, routing_key, EventBatch.KIND, raw, mandatory=False)
+        message_id = new_token(self._config.rng)
+        return Message(
+            exchange=EVENTS_EXCHANGE,
+            routing_key=routing_key,
+            kind=EventBatch.KIND,
+            body=raw,
+            message_id=message_id,
+            priority=4,
+            mandatory=False,
+            durable=True,
+        )
 
     def _encode_message(
         self,
@@ -269,26 +279,17 @@ class TickOutbox:
     ) -> Message:
         if expires is not None:
             body = body.model_copy(update={"expires_at": self._now + expires})
-        return self._build_message(
-            exchange, routing_key, body.KIND, encode(body), priority=priority, mandatory=mandatory, expires=expires
-        )
-
-    def _build_message(
-        self,
-        exchange: str,
-        routing_key: str,
-        kind: str,
-        body: bytes,
-        *,
-        priority: int = 4,
-        mandatory: bool = True,
-        expires: timedelta | None = None,
-    ) -> Message:
         return Message(
-            exchange=exchange, routing_key=routing_key, kind=kind, body=body,
-            message_id=new_token(self._config.rng), priority=priority, mandatory=mandatory,
-            durable=expires is None, expires=expires,
-        )  # fmt: skip
+            exchange=exchange,
+            routing_key=routing_key,
+            kind=body.KIND,
+            body=encode(body),
+            message_id=new_token(self._config.rng),
+            priority=priority,
+            mandatory=mandatory,
+            durable=expires is None,
+            expires=expires,
+        )
 
 
 def format_event_prefix(run_id: RunId, run: RunRow | None) -> str:

@@ -10,16 +10,17 @@ If anything raises, none of them has been written, and the in-memory state is di
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId, WorkerName
+from warrener.core.ids import RunId, WorkerName, get_run_shard
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, Transition, apply_transition
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
+from warrener.db.rows.commands import AuditEntry, CommandAction, NewRunCommand, RunCommand
 from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.db.rows.events import InboxItemRow, InboxItemType
 from warrener.db.rows.runs import RunRow
@@ -35,6 +36,7 @@ from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_dead_letter_alert
 from warrener_services.scheduler.tick.attempts import TickAttempts
 from warrener_services.scheduler.tick.config_files import TickConfigFiles
@@ -200,6 +202,17 @@ class Tick:
         self.tasks.mark_key_changed(row)
         self.state.track(row)
 
+    def fail_if_corrupt(self, row: TaskRow) -> bool:
+        """Fail a task if its row is corrupt, and return whether it was."""
+        fault = find_row_fault(row)
+        if fault is None:
+            return False
+        was_active = is_active(row)
+        self.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=f"its database row is corrupt: {fault}")
+        if was_active:  # The corrupt row may no longer show which groups it was counted in, so recount all of them.
+            self.throttles.recount(row.run)
+        return True
+
     def retry(
         self, row: TaskRow, delay: timedelta, cause: FailureCause, message: str, exit_code: int | None,
         *, worker: WorkerName | None,
@@ -305,11 +318,12 @@ class Tick:
             eval_budget=self.cost.new_evaluation_budget(),
         )
 
-    def iter_reserved_numbers(self, run: RunId) -> Iterator[int]:
-        """Yield a run's uncommitted task numbers: those of its new tasks, and the last one reserved by each new map."""
-        yield from (row.first + (row.size or row.created) - 1 for row in self.maps.new.values() if row.run == run)
+    def get_last_task_number(self, run: RunId) -> int:
+        """Return the highest number that a run's tasks use or its maps have reserved, including uncommitted ones."""
+        numbers = [row.first + (row.size or row.created) - 1 for row in self.maps.new.values() if row.run == run]
         if run in self.runs.revised_edges or run in self.runs.expanded:
-            yield from (ref.n for ref in self.tasks.new if ref.run == run)
+            numbers += [ref.n for ref in self.tasks.new if ref.run == run]
+        return max([self.tx.maps.get_last_task_number(run), *numbers])
 
     @property
     def is_full(self) -> bool:
@@ -319,7 +333,29 @@ class Tick:
             or self.cost.planning >= MAX_PLANNING_COST
         )
 
-    # ── Alerts, inbox items and dead letters ─────────────────────────────────────────────────────────────────
+    # ── Commands, alerts, inbox items and dead letters ───────────────────────────────────────────────────────
+
+    def add_command(
+        self, run: RunId, action: CommandAction, reason: str | None = None, detail: str | None = None
+    ) -> None:
+        """Store a command for a run when this tick commits, and have the leader of its shard poll for it at once."""
+        self.changes.commands.new.append(NewRunCommand(run, action, self.now, reason, detail))
+        if self.state.owns(shard := get_run_shard(run)):
+            self.state.schedule_poll(self.now)
+        else:
+            self.outbox.wake(shard)
+
+    def audit_command(self, command: RunCommand, problem: str | None = None) -> None:
+        """Record in the audit log that a command was executed, or why it was not."""
+        self.changes.commands.audit_entries.append(
+            AuditEntry(command.run, command.action, self.now, command.actor, command.reason, command.detail, problem)
+        )
+
+    def reject_command(self, command: RunCommand, problem: str) -> None:
+        """Delete a stored command without executing it."""
+        self.changes.commands.done.append(command.id)
+        self.state.quarantine.remove((command.run, command.id))  # SQLite may reuse this ID for the next command.
+        self.audit_command(command, problem)
 
     def alert(self, alert: Alert) -> None:
         """Raise an alert when this tick commits. If the alert is already open, only its count increases."""
