@@ -72,10 +72,8 @@ class DispatchBudget:
         The share is based only on demand that the other schedulers already know about.
         """
         state, load, now, name = self._tick.state, self._load, self._tick.now, self._tick.state.peers.name
-        known, allocations = (
-            state.peers.get_propagated_demand(self._task_queue, now),
-            state.peers.get_reserve_allocations(self._task_queue, slots, now),
-        )
+        known = state.peers.get_propagated_demand(self._task_queue, now)
+        allocations = state.peers.get_reserve_allocations(self._task_queue, slots, now)
         turn = choose_next_scheduler(allocations)
         if turn is not None or known < load.in_flight + compute_queue_demand(state, self._task_queue)[0]:
             state.schedule_poll(now + MIN_PUBLISH_INTERVAL)
@@ -171,10 +169,8 @@ def has_strict_reserve(state: SchedulerState, task_queue: TaskQueue) -> bool:
 
 def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites: int) -> int:
     """Return how many of this scheduler's in-flight slots in a task queue are reserved slots."""
-    reserves, classes = (
-        state.scheduling.policy.reserves.get(task_queue, {}),
-        state.attempts.queue_loads[task_queue].classes,
-    )
+    reserves = state.scheduling.policy.reserves.get(task_queue, {})
+    classes = state.attempts.queue_loads[task_queue].classes
     return sum(
         [min(entry.slots[task_queue] * sites, classes[name]) for name, entry in reserves.items() if not entry.lend]
     )

@@ -66,10 +66,8 @@ def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> N
 def record_target_response(tick: Tick, row: TaskRow) -> None:
     """Close a circuit if this attempt has reached the target since the circuit's last fault."""
     events = tick.state.events
-    circuit, was_probing = (
-        events.circuits.get(get_circuit_name(row.task_queue) or ""),
-        events.probing_attempts.pop(row.attempt_ref, None),
-    )
+    circuit = events.circuits.get(get_circuit_name(row.task_queue) or "")
+    was_probing = events.probing_attempts.pop(row.attempt_ref, None)
     if circuit is None:
         return
     if circuit.opened_at is None or (

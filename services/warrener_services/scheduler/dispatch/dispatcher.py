@@ -82,10 +82,8 @@ def dispatch_ready_tasks(tick: Tick) -> None:
                 # Queue times and critical paths are comparable only within one task queue, so they are left out.
                 candidates.append(((first.level, first.deadline_at, first.ready_at), task_queue, workers, is_crowded))
             else:
-                (
-                    state.attempts.queue_loads[task_queue].reservations,
-                    state.attempts.queue_loads[task_queue].is_cut_short,
-                ) = {}, False
+                state.attempts.queue_loads[task_queue].reservations = {}
+                state.attempts.queue_loads[task_queue].is_cut_short = False
     # The order matters because several task queues may compete for the same limit.
     for _, task_queue, workers, is_crowded in sorted(candidates, key=itemgetter(0, 1)):
         max_dispatches = get_circuit_allowance(tick, task_queue) if state.events.circuits else None
@@ -108,10 +106,8 @@ class _QueueDispatcher:
         """Set up the pass. `max_dispatches` is the number of tasks that an open circuit lets through, if any."""
         self._max_dispatches = max_dispatches
         self._tick, self._state, self._task_queue, self._workers = tick, tick.state, task_queue, workers
-        self._ready_queues, self._load = (
-            tick.state.ready_queues.groups[task_queue],
-            tick.state.attempts.queue_loads[task_queue],
-        )
+        self._ready_queues = tick.state.ready_queues.groups[task_queue]
+        self._load = tick.state.attempts.queue_loads[task_queue]
         self._budget = DispatchBudget(tick, task_queue, workers)
         self._placer = TaskPlacer(tick, task_queue, workers, self._budget, is_crowded=is_crowded)
         self._dispatched: list[tuple[TaskRow, float | None]] = []
@@ -162,10 +158,8 @@ class _QueueDispatcher:
         waiting = {entry.key.tier for _, entry in fronts}
         if len(waiting) == 1 or not period or (owed and budget.reserves[ready_queue.key.task_class].strict):
             return self._serve_queue(ready_queue)
-        owed_tier, before = (
-            self._ready_queues.starvation_guard.get_owed_priority(waiting, leading, period),
-            len(self._dispatched),
-        )
+        owed_tier = self._ready_queues.starvation_guard.get_owed_priority(waiting, leading, period)
+        before = len(self._dispatched)
         if owed_tier is None:
             should_continue = self._try_dispatch(ready_queue, ready_queue.window.first)
         else:
@@ -186,10 +180,8 @@ class _QueueDispatcher:
         The only ready queue of a task queue continues as long as it has credit. The only ready queue of a fair-share
         key continues for one quantum. Any other ready queue dispatches one task.
         """
-        is_alone, quantum_left_s = (
-            len(self._ready_queues.queues) == 1,
-            FAIR_SHARE_QUANTUM_S * (self._ready_queues.keys[ready_queue.share_key] == 1),
-        )
+        is_alone = len(self._ready_queues.queues) == 1
+        quantum_left_s = FAIR_SHARE_QUANTUM_S * (self._ready_queues.keys[ready_queue.share_key] == 1)
         while (should_continue := self._try_dispatch(ready_queue, ready_queue.window.first)) and self._can_continue(
             ready_queue
         ):
@@ -449,10 +441,8 @@ class _QueueDispatcher:
             load.expected_ends.add(
                 row.ref, compute_expected_end(tick.now, seconds), state.attempts.in_flight, load.in_flight
             )
-        due_at, has_start_timeout = (
-            tick.config.get_dispatch_due_time(tick.now, is_shared=worker is None),
-            row.due_at is not None,
-        )
+        due_at = tick.config.get_dispatch_due_time(tick.now, is_shared=worker is None)
+        has_start_timeout = row.due_at is not None
         tick.transition(
             row,
             Transition.DISPATCH,

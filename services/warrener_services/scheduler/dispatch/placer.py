@@ -80,13 +80,11 @@ class TaskPlacer:
         *,
         is_crowded: bool,
     ) -> None:
-        self._tick, self._state, self._task_queue, self._workers, self._budget = (
-            tick,
-            tick.state,
-            task_queue,
-            workers,
-            budget,
-        )
+        self._tick = tick
+        self._state = tick.state
+        self._task_queue = task_queue
+        self._workers = workers
+        self._budget = budget
         self._is_call_queue = get_queue_app(task_queue) is not None
         self._by_site = bool(budget.reserves) and (len(budget.sites) > 1 or bool(self._dedicated))
         self._places_all = (
@@ -202,11 +200,9 @@ class TaskPlacer:
         """Reassign this pass's tasks if that lowers the total cost or frees capacity for blocked tasks."""
         if self._capacity is None or not self._chosen:
             return
-        cost_table, load, rows = (
-            self._capacity.cost_table,
-            self._state.attempts.queue_loads[self._task_queue],
-            defaultdict[PlacementCandidate, list[TaskRow]](list),
-        )
+        cost_table = self._capacity.cost_table
+        load = self._state.attempts.queue_loads[self._task_queue]
+        rows = defaultdict[PlacementCandidate, list[TaskRow]](list)
         greedy: list[tuple[PlacementCandidate, int, int]] = []
         for row, candidate, n, cost in self._chosen:
             node = cost_table.nodes[n]
@@ -216,13 +212,11 @@ class TaskPlacer:
             else:
                 rows[candidate].append(row)
                 greedy.append((candidate, n, cost))
-        groups, load.placement_method = (
-            [
-                *(TaskGroup(candidate, len(members), _UNPLACED_COST_MS) for candidate, members in rows.items()),
-                *self._blocked,
-            ],
-            "greedy",
-        )
+        groups = [
+            *(TaskGroup(candidate, len(members), _UNPLACED_COST_MS) for candidate, members in rows.items()),
+            *self._blocked,
+        ]
+        load.placement_method = "greedy"
         if not rows or len(groups) < 2 or len(cost_table.nodes) < 2:  # noqa: PLR2004
             return
         numbers = {candidate: k for k, candidate in enumerate(rows)}
@@ -239,10 +233,8 @@ class TaskPlacer:
     def _get_capacity(self, reserved_worker: str | None) -> FreeCapacity:
         """Return the workers' free capacity, in which `reserved_worker` is available without backfill restrictions."""
         if self._capacity is None or reserved_worker is not None:
-            found, windows = (
-                build_placement_nodes(self._tick, self._workers),
-                reservations.get_backfill_windows(self._tick, self._task_queue),
-            )
+            found = build_placement_nodes(self._tick, self._workers)
+            windows = reservations.get_backfill_windows(self._tick, self._task_queue)
             for node in found:
                 node.backfill = None if node.worker == reserved_worker else windows.get(node.worker)
             capacity = self._capacity = FreeCapacity(PlacementCostTable(found))

@@ -143,10 +143,8 @@ def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec
     if page is None or (page.next is not None and not page.items):
         raise ValueError("the worker did not return a valid list of lines; check that worker's log")
     items = dump_json(page.items)
-    line_count, stored_bytes = (
-        request.item_count + len(page.items),
-        request.item_bytes + max(len(items), _MIN_PAGE_BYTES),
-    )
+    line_count = request.item_count + len(page.items)
+    stored_bytes = request.item_bytes + max(len(items), _MIN_PAGE_BYTES)
     if line_count > request.max_items:
         advice = "raise max_items if this is intended" if request.max_items < MAX_ITEM_FILE_LINES else "split the file"
         raise ValueError(f"the file has more than {request.max_items:,} lines; {advice}")

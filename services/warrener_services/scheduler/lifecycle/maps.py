@@ -447,10 +447,8 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
         return None
     unresolved_spec = parse_unresolved_spec(task)
-    active_map.policy, active_map.is_cancelling = (
-        parse_map_policy(unresolved_spec["for_each"]),
-        task.cause == FailureCause.CANCELLED,
-    )
+    active_map.policy = parse_map_policy(unresolved_spec["for_each"])
+    active_map.is_cancelling = task.cause == FailureCause.CANCELLED
     results = tick.get_upstream_results(task.run, unresolved_spec)
     successors = tick.tx.tasks.list_successors([task.ref]) if task.fanout else ()
     followers = sum(condition == ON_EACH for _, condition, _ in successors)

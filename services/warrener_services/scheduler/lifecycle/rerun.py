@@ -362,10 +362,8 @@ def reopen_tasks(
     rerun = rerun | _reopen_maps(
         tick, graph, rerun, relisted, skipped=overrides.keys(), partial_maps=partial_maps, discarded=discarded
     )
-    replaced, not_done = (
-        relisted & rerun,
-        graph.unsuccessful | {n for n, row in rows.items() if row.state not in FINAL_TASK_STATES},
-    )
+    replaced = relisted & rerun
+    not_done = graph.unsuccessful | {n for n, row in rows.items() if row.state not in FINAL_TASK_STATES}
     dropped_items = {n for n in not_done if rows[n].parent in replaced}
     mark_replaced_items(run, (row for row in rows.values() if row.parent in replaced and row.parent not in overrides))
     # Items of a replaced list are not rerun, because the new list has its own items.

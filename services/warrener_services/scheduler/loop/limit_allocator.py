@@ -155,10 +155,8 @@ def rebalance_allocations(
     if is_stale():
         return {}
     by_shard = get_shard_leaders(tx, scheduler, epochs)
-    leaders, orphaned_usage = (
-        {*by_shard.values()},
-        _compute_shard_usage(tx, [shard for shard, entry in by_shard.items() if entry is None]),
-    )
+    leaders = {*by_shard.values()}
+    orphaned_usage = _compute_shard_usage(tx, [shard for shard, entry in by_shard.items() if entry is None])
     if None not in leaders:
         tx.limits.delete_other_allocations({leader for leader in leaders if leader is not None})
     maximums = subtract_holds(tx.limits.list_all(), tx.limits.list_holds())

@@ -88,11 +88,9 @@ class TickLoop:
         """
         self._engine, self._store, self._clock, self._publisher = engine, store, clock, publisher
         self._reports, self._submissions, self._wakeup, self._load = reported, submitted, wakeup, load
-        self._plan_large_run, self._request_rebalance, self._signal_events = (
-            plan_large_run,
-            request_rebalance,
-            signal_events,
-        )
+        self._plan_large_run = plan_large_run
+        self._request_rebalance = request_rebalance
+        self._signal_events = signal_events
         self._batch_sizer = BatchSizer()
         self._in_progress: deque[_Round] = deque()
         self._postponed: set[int] = set()  # The `id()` of each submission that a tick has postponed.

@@ -131,12 +131,10 @@ class OccurrenceBatch:
         definition: WorkflowDefinition,
         backfill: BackfillRow | None,
     ) -> RunRow:
-        tick, config, planner, work = (
-            self.tick,
-            self.tick.config,
-            SubmissionPlanner(definition, len(self.tick.runs.new)),
-            EvaluationBudget(),
-        )
+        tick = self.tick
+        config = self.tick.config
+        planner = SubmissionPlanner(definition, len(self.tick.runs.new))
+        work = EvaluationBudget()
         try:
             params = render_schedule_params(schedule, occurrence.logical_time, work)
             task_class = None if backfill is None else backfill.task_class or BACKFILL_CLASS

@@ -218,10 +218,8 @@ class LimitAllocations:
     ) -> None:
         """Record that `tasks` tasks in a ready queue are waiting for the same limits as this task."""
         before, uses = self.demands.get(ready_queue), self.list_needed(row)
-        since, is_heavy = (
-            now if before is None else before.since,
-            row.scheduling_key.need != ONE_SLOT,
-        )
+        since = now if before is None else before.since
+        is_heavy = row.scheduling_key.need != ONE_SLOT
         self.demands[ready_queue] = LimitDemand(uses, tasks, condition, since, row.priority, is_heavy)
         self.needs_rebalance |= any(
             self.caps.get(use.name, 0) < (get_limit_maximum(use.name, self.maximums) or 0) for use in uses

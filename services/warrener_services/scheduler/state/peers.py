@@ -155,12 +155,10 @@ class PeerSchedulers:
         return _LONG_AGO if self._published_at is None else now - self._published_at
 
     def mark_published(self, task_queues: Mapping[TaskQueue, QueueDemand], now: datetime) -> None:
-        self._previously_published, self._published, self._published_at, self.has_changes = (
-            self._published,
-            task_queues,
-            now,
-            False,
-        )
+        self._previously_published = self._published
+        self._published = task_queues
+        self._published_at = now
+        self.has_changes = False
         self._unanswered_since = self._unanswered_since or now
 
     def get_published_demand(self, task_queue: TaskQueue) -> int:

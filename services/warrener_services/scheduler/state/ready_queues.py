@@ -38,14 +38,12 @@ from warrener_services.scheduler.state.run_times import MIN_RUN_TIME_S
 
 BlockCondition = tuple[str, str]
 """One of the `BLOCKED_BY_*` constants, and the name of the limit or task queue that it refers to."""
-BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH, BLOCKED_BY_PAUSE, BLOCKED_BY_RESERVE = (
-    "limit",
-    "rate",
-    "room",
-    "match",
-    "pause",
-    "reserve",
-)
+BLOCKED_BY_LIMIT = "limit"
+BLOCKED_BY_RATE = "rate"
+BLOCKED_BY_CAPACITY = "room"
+BLOCKED_BY_MATCH = "match"
+BLOCKED_BY_PAUSE = "pause"
+BLOCKED_BY_RESERVE = "reserve"
 
 _TOTAL_WINDOW_ROWS = 20_000
 _MIN_WINDOW_ROWS = 32
@@ -93,10 +91,8 @@ class FairShareUsage:
 
     def charge_start(self, row: TaskRow, key: str, expected_s: float) -> None:
         """Charge the expected run time of an attempt when it starts, up to one half-life."""
-        share_clock, seconds = (
-            self.groups[row.task_queue].share_clock,
-            max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S),
-        )
+        share_clock = self.groups[row.task_queue].share_clock
+        seconds = max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S)
         share_clock.start(key, seconds * row.slots, self.weights)
         self.unsaved[row.task_queue, key] += seconds * row.slots
         self.in_flight[row.ref] = key, seconds
@@ -323,11 +319,9 @@ class ReadyQueues:
         self.shared_by, self._blocked = shared_by, {}
         for group in self.groups.values():
             for ready_queue in group.queues.values():
-                ready_queue.share_key, ready_queue.band, ready_queue.woken_from = (
-                    self.get_share_key(ready_queue.key),
-                    None,
-                    None,
-                )
+                ready_queue.share_key = self.get_share_key(ready_queue.key)
+                ready_queue.band = None
+                ready_queue.woken_from = None
             group.bands, group.dirty = {}, dict.fromkeys(group.queues.values())
             group.keys = Counter(ready_queue.share_key for ready_queue in group.queues.values())
 
