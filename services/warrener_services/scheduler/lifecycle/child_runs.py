@@ -56,7 +56,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
     elif not row.can_resume:
         _create_child_run(tick, row, previous)
     elif previous.state in _RETRYABLE_STATES and resumes and _has_same_work(tick, row, previous):
-        _request_command(tick, previous, "rerun", _PARENT_RERUN_REASON)
+        tick.add_command(previous.id, "rerun", _PARENT_RERUN_REASON)
         if _get_child_priority(tick, row) not in (None, previous.priority):
             propagate_urgency_to_child(tick, row)
         _defer_to_child(tick, row, previous)
@@ -299,7 +299,7 @@ def stop_child(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown
 def halt_child(tick: Tick, row: TaskRow, reason: str | None) -> None:
     """Stop a task's child run from starting more tasks, for `on_failure: stop`. The task is not retried."""
     if row.cause != FailureCause.CANCELLED and (child := _find_active_child(tick, row)) is not None:
-        _request_command(tick, child, "halt", reason)
+        tick.add_command(child.id, "halt", reason)
         _cancel_when_child_ends(tick, row, child)
 
 
@@ -314,7 +314,7 @@ def resume_child(tick: Tick, row: TaskRow) -> None:
     """Resume a task's paused child run, so that the parent run can complete its cancellation."""
     child = _find_active_child(tick, row)
     if child is not None and (child.paused_at is not None or "pause" in _list_pending_actions(tick, child)):
-        _request_command(tick, child, "resume", "its parent run was cancelled")
+        tick.add_command(child.id, "resume", "its parent run was cancelled")
 
 
 def cancel_child(tick: Tick, row: TaskRow) -> None:
@@ -349,10 +349,4 @@ def _request_cancel(tick: Tick, child: RunRow, reason: str | None, detail: str |
     pending = _list_pending_actions(tick, child)
     is_cancelled = pending[-1] == "cancel" if pending else child.state == RunState.CANCELLING
     if detail is not None or not is_cancelled:
-        _request_command(tick, child, "cancel", reason or "its parent task was cancelled", detail)
-
-
-def _request_command(
-    tick: Tick, child: RunRow, action: CommandAction, reason: str | None, detail: str | None = None
-) -> None:
-    tick.add_command(child.id, action, reason, detail)
+        tick.add_command(child.id, "cancel", reason or "its parent task was cancelled", detail)

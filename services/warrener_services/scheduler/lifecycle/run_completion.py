@@ -111,7 +111,6 @@ def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool)
     tick.add_command(run.id, "halt", reason, CANCEL_ALL_DETAIL if include_running else None)
     run.halted = True
     tick.runs.mark_dirty(run)
-    tick.state.schedule_poll(tick.now)
 
 
 def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
