@@ -212,7 +212,7 @@ async def test_doctor_checks_connections_to_other_sites(sites: TwoSites) -> None
 @pytest.mark.parametrize("offered", [
     [["in", "file", 0o600, 1, "../../ssh/known_hosts", ""]],
     [["in", "link", 0, 0, "", "/etc/passwd"]],
-    [["in/../../x", "folder", 0o700, 0, "", ""]],
+    [["in/../../x", "directory", 0o700, 0, "", ""]],
     [["in", "file", 0o600, 1, "0" * 64, ""]],
     [["in", "file", 0o600, 2**62, "0" * 64, ""]],
     [],

@@ -55,7 +55,7 @@ async def test_host_cannot_change_worker_file_through_symlink(tmp_path: Path) ->
     worker, key = JobExecutorHarness(tmp_path), tmp_path / "key"
     key.touch(0o600)
     with pytest.raises(TaskFailedError, match="cannot download the job's outputs"):
-        await fetch(worker, file("out", "link", link=str(key)), file("out", "folder"))
+        await fetch(worker, file("out", "link", link=str(key)), file("out", "directory"))
     assert key.stat().st_mode & 0o777 == 0o600
 
 

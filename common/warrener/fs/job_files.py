@@ -15,9 +15,10 @@ import os
 import stat
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from io import BufferedReader
 from itertools import islice
 from pathlib import Path, PurePosixPath
-from typing import BinaryIO, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
@@ -45,7 +46,7 @@ class JobFile(NamedTuple):
     """A file, directory or symlink of a job. `name` is relative to the job's directory; `mode` holds permissions."""
 
     name: str
-    kind: Literal["file", "folder", "link"]
+    kind: Literal["file", "directory", "link"]
     mode: int = 0
     size_bytes: int = 0
     sha256: str = ""
@@ -182,10 +183,7 @@ def hash_file(
     """
     if file.kind != "file":
         return file
-    with (
-        open_parent(directory, file.name) as parent_fd,
-        open_regular_file(_get_basename(file.name), dir_fd=parent_fd) as opened,
-    ):
+    with _open_file(directory, file.name) as opened:
         stats = os.fstat(opened.fileno())
         signature = (stats.st_dev, stats.st_ino, stats.st_size, stats.st_mtime_ns, stats.st_ctime_ns)
         digest = None if digest_cache is None else digest_cache.get(signature)
@@ -212,10 +210,7 @@ def copy_files(source: Path, files: Iterable[JobFile], destination: Path) -> Ite
     """
     for file in files:
         if file.kind == "file":
-            with (
-                open_parent(source, file.name) as parent_fd,
-                open_regular_file(_get_basename(file.name), dir_fd=parent_fd) as opened,
-            ):
+            with _open_file(source, file.name) as opened:
                 yield from _copy_file(opened.fileno(), destination, file.name)
         else:
             create_entry(destination, file)
@@ -231,7 +226,7 @@ def copy_if_identical(source: Path, name: str, directory: Path, file: JobFile) -
     try:
         with open_parent(directory, file.name, create=True) as parent_fd, contextlib.suppress(FileNotFoundError):
             os.unlink(_get_basename(file.name), dir_fd=parent_fd)
-        with open_parent(source, name) as parent_fd, open_regular_file(_get_basename(name), dir_fd=parent_fd) as opened:
+        with _open_file(source, name) as opened:
             if os.fstat(opened.fileno()).st_size == file.size_bytes:
                 deque(_copy_file(opened.fileno(), directory, file.name), maxlen=0)
         set_mode(directory, file)
@@ -313,11 +308,13 @@ def open_parent(directory: Path, name: str, *, create: bool = False) -> Iterator
         yield dir_fd
 
 
-def _compute_digest(file: BinaryIO) -> str:
-    digest = hashlib.sha256()
-    while chunk := file.read(_READ_CHUNK_BYTES):
-        digest.update(chunk)
-    return digest.hexdigest()
+def _compute_digest(file: BufferedReader) -> str:
+    return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _open_file(directory: Path, name: str) -> BufferedReader:
+    with open_parent(directory, name) as parent_fd:
+        return open_regular_file(_get_basename(name), dir_fd=parent_fd)
 
 
 def _get_basename(name: str) -> str:
@@ -357,7 +354,7 @@ def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
     with open_parent(directory, name) as parent_fd:
         first = _stat_entry(parent_fd, name)
     yield first
-    pending = [first] if first.kind == "folder" else []
+    pending = [first] if first.kind == "directory" else []
     while pending:
         current = pending.pop().name
         if current.count("/") > _MAX_DEPTH:
@@ -367,30 +364,25 @@ def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
         with open_parent(directory, f"{current}/*") as dir_fd, os.scandir(dir_fd) as entries:
             for entry in entries:
                 file = _stat_entry(dir_fd, f"{current}/{entry.name}")
-                pending += [file] if file.kind == "folder" else []
+                if file.kind == "directory":
+                    pending.append(file)
                 yield file
 
 
 def _stat_entry(parent_fd: int, name: str) -> JobFile:
     """Return the entry for a path, given a descriptor of its parent directory."""
     stats = os.stat(_get_basename(name), dir_fd=parent_fd, follow_symlinks=False)
-    if not _is_utf8(name):
-        raise _build_file_error(f"the name {name!r} is not valid UTF-8", "rename the file")
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        raise _build_file_error(f"the name {name!r} is not valid UTF-8", "rename the file") from None
     if stat.S_ISDIR(stats.st_mode):
-        return JobFile(name, "folder", _normalize_mode(stats))
+        return JobFile(name, "directory", _normalize_mode(stats))
     if stat.S_ISLNK(stats.st_mode):
         return JobFile(name, "link", link=os.readlink(_get_basename(name), dir_fd=parent_fd))
     if not stat.S_ISREG(stats.st_mode):
         raise _build_file_error(f"{name} is a pipe, a socket or a device", "make the job remove it")
     return JobFile(name, "file", _normalize_mode(stats), stats.st_size)
-
-
-def _is_utf8(name: str) -> bool:
-    try:
-        name.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 def _normalize_mode(stats: os.stat_result) -> int:

@@ -21,7 +21,7 @@ from typing import Final
 
 from warrener.fs.safe_io import open_directory
 
-TRASH_PREFIX: Final = ".gone-"
+TRASH_PREFIX: Final = ".trash-"
 """The name prefix of entries that have been moved to the trash."""
 _MAX_DEPTH: Final = 100
 """The maximum depth that is measured. A job could nest directories deeply enough to exhaust file descriptors."""
@@ -71,6 +71,11 @@ def _walk_stats(dir_fd: int, device: int, levels: int) -> Iterator[os.stat_resul
                         yield from _walk_stats(child_fd, device, levels - 1)
 
 
+def generate_trash_name() -> str:
+    """Return a unique name for an entry that `empty_trash` should remove."""
+    return f"{TRASH_PREFIX}{secrets.token_hex(8)}"
+
+
 def move_to_trash(directory: Path, name: str) -> bool:
     """Atomically rename an entry so that `empty_trash` removes it, and return whether it existed.
 
@@ -78,7 +83,7 @@ def move_to_trash(directory: Path, name: str) -> bool:
         OSError: If the entry cannot be renamed.
     """
     with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
-        os.rename(name, f"{TRASH_PREFIX}{secrets.token_hex(8)}", src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
+        os.rename(name, generate_trash_name(), src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
         return True
     return False
 

@@ -12,7 +12,6 @@ worker would wait forever.
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
 import errno
 import os
@@ -20,6 +19,7 @@ import secrets
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from io import BufferedReader
 from pathlib import Path
 from typing import IO, BinaryIO
 
@@ -34,7 +34,7 @@ def open_directory_fd(directory: Path | str, *, parent_fd: int | None = None) ->
     return os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent_fd)
 
 
-@contextlib.contextmanager
+@contextmanager
 def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> Iterator[int]:
     """Yield a descriptor from `open_directory_fd`, and close it on exit."""
     descriptor = open_directory_fd(directory, parent_fd=parent_fd)
@@ -66,12 +66,12 @@ def get_filesystem_time_s(directory: Path | int) -> float:
     Raises:
         OSError: If the directory does not exist or is inaccessible.
     """
-    with contextlib.suppress(OSError):
+    with suppress(OSError):
         os.utime(directory)
     return os.stat(directory).st_ctime  # noqa: PTH116 - the argument may be a descriptor
 
 
-def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> BinaryIO:
+def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> BufferedReader:
     """Open a regular file for reading. Raises `OSError`, without blocking, for a symlink or any other file type."""
     descriptor = os.open(path, _READ_FLAGS, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
@@ -107,7 +107,7 @@ def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, 
             os.fsync(file.fileno())
 
 
-@contextlib.contextmanager
+@contextmanager
 def open_atomic_writer(dir_fd: int, name: str, *, mode: int = 0o600) -> Iterator[BinaryIO]:
     """Yield a temporary file, and atomically rename it to `name` if the block exits without an error."""
     temp_name = f".{secrets.token_hex(8)}.warrener-new"  # Not derived from `name`, which may already be very long.
@@ -117,7 +117,7 @@ def open_atomic_writer(dir_fd: int, name: str, *, mode: int = 0o600) -> Iterator
             yield file
         os.rename(temp_name, name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
     except BaseException:
-        with contextlib.suppress(OSError):
+        with suppress(OSError):
             os.unlink(temp_name, dir_fd=dir_fd)
         raise
 

@@ -42,15 +42,15 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import collect_files, compute_fingerprint, expand_glob, has_overlap, open_parent, set_mode
-from warrener.fs.removal import TRASH_PREFIX, empty_trash, move_to_trash
+from warrener.fs.removal import empty_trash, generate_trash_name, move_to_trash
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site import REPLACED_DIR_NAME
 
 _LOST_PREFIX = "lost-"
 _DIRECTORY_PATTERN = re.compile(rf"(?:{_LOST_PREFIX})?([0-9a-z]{{16}}-\d+)-(\d+)")
 _MANIFEST_SUFFIX = ".outputs"
-_LOOP = ".loop"
-_KEPT = "kept"
+_LOOP_SUFFIX = ".loop"
+_LOOP_MARKER = "in-loop"
 """Marks an attempt whose replaced files have begun to move into the entries of its loop."""
 _MAX_MANIFEST_BYTES = 64 * 1024 * 1024
 
@@ -105,7 +105,10 @@ class AttemptWorkDirectory:
             self._roll_back_attempt(self._retained_dir, f"{task}-{retained.attempt}", run_dir, iteration)
         if iteration == 1:
             _undo_loop(
-                self._retained_dir.with_suffix(_LOOP), run_dir, self._work_dir, last_attempt=self._ref.attempt - 1
+                self._retained_dir.with_suffix(_LOOP_SUFFIX),
+                run_dir,
+                self._work_dir,
+                last_attempt=self._ref.attempt - 1,
             )
         self.files_dir.mkdir(mode=0o700, parents=True)
 
@@ -114,11 +117,11 @@ class AttemptWorkDirectory:
         with suppress(FileNotFoundError):  # The earlier attempt's worker has just removed it.
             directory.rename(lost)
         if (manifest := _read_manifest(lost)) is not None:
-            stays = manifest.iteration < iteration or (lost / _KEPT).exists()
-            if not stays or _is_partial(lost, manifest):
+            is_finished_iteration = manifest.iteration < iteration or (lost / _LOOP_MARKER).exists()
+            if not is_finished_iteration or _is_partial(lost, manifest):
                 _roll_back_outputs(lost, run_dir, include_complete=True)
             elif manifest.changes_inputs:
-                _keep_iteration(lost, manifest, self._retained_dir.with_suffix(_LOOP))
+                _add_iteration_to_loop(lost, manifest, self._retained_dir.with_suffix(_LOOP_SUFFIX))
         move_to_trash(self._work_dir, lost.name)
 
     @property
@@ -186,11 +189,10 @@ class AttemptWorkDirectory:
         elif earlier is not None:
             keep = {*manifest.names}
             if earlier.is_staged and not keep.issuperset(earlier.names):
-                keep |= _recorded_names(directory, but={self._ref.n})
+                keep |= _list_recorded_names(directory, exclude={self._ref.n})
             _remove_outputs(earlier, run_dir, self._work_dir, keep)
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with open_directory(directory) as dir_fd:
-            write_atomically(dir_fd, name, json.dumps(manifest).encode())
+        _write_manifest(directory, manifest, name)
 
     def roll_back_outputs(self, run_dir: Path, *, include_complete: bool = False) -> None:
         """Undo a partial commit and restore the replaced files. With `include_complete`, undo a finished one too."""
@@ -214,7 +216,7 @@ class AttemptWorkDirectory:
         """Keep what a rollback needs, without the job's scratch files and its copies of the inputs."""
         if not _is_partial(self.directory, manifest):
             with suppress(FileNotFoundError):
-                self.files_dir.rename(self._work_dir / f"{TRASH_PREFIX}{secrets.token_hex(8)}")
+                self.files_dir.rename(self._work_dir / generate_trash_name())
         self._retained_dir.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with suppress(FileNotFoundError):  # A later attempt has just renamed the directory.
             self.directory.rename(self._retained_dir)
@@ -232,7 +234,7 @@ class AttemptWorkDirectory:
         files = collect_files(self.files_dir, names)
         for file in files.values():
             set_mode(self.files_dir, file)
-        top_level = [name for name in files if not any(str(ancestors) in files for ancestors in Path(name).parents)]
+        top_level = [name for name in files if not any(str(parent) in files for parent in Path(name).parents)]
         ancestors = {str(directory) for name in top_level for directory in Path(name).parents} - {"."}
         manifest = _OutputManifest(
             top_level,
@@ -243,8 +245,7 @@ class AttemptWorkDirectory:
             iteration,
         )
         (self.directory / "before").mkdir(exist_ok=True)
-        with open_directory(self.directory) as dir_fd:
-            write_atomically(dir_fd, "outputs", json.dumps(manifest).encode(), sync=True)
+        _write_manifest(self.directory, manifest, sync=True)
         return manifest
 
 
@@ -268,42 +269,43 @@ def remove_stale_outputs(work_dir: Path, run_id: RunId, run_dir: Path, ranges: S
         record = _read_manifest(directory, f"{n}{_MANIFEST_SUFFIX}") if last_stale else None
         if record is not None and record.attempt <= last_stale:
             stale[n] = record
-    shared = _recorded_names(directory, but=stale) if any(record.is_staged for record in stale.values()) else set()
+    shared = (
+        _list_recorded_names(directory, exclude=stale) if any(record.is_staged for record in stale.values()) else set()
+    )
     for n, record in stale.items():
         _roll_back_outputs(directory / str(n), run_dir, include_complete=True)
-        _undo_loop(directory / f"{n}{_LOOP}", run_dir, work_dir, last_attempt=record.attempt)
+        _undo_loop(directory / f"{n}{_LOOP_SUFFIX}", run_dir, work_dir, last_attempt=record.attempt)
         _remove_outputs(record, run_dir, work_dir, keep=shared if record.is_staged else ())
         (directory / f"{n}{_MANIFEST_SUFFIX}").unlink(missing_ok=True)
     empty_trash(work_dir, lambda: None)
 
 
-def _recorded_names(directory: Path, but: Container[int]) -> set[str]:
+def _list_recorded_names(directory: Path, exclude: Container[int]) -> set[str]:
     """Return the paths that the other tasks of a run have recorded.
 
     Staging leaves a file in place if it has the right content, so a fingerprint does not show that two tasks need it.
     """
     others = (
-        path for path in directory.glob(f"*{_MANIFEST_SUFFIX}") if path.stem.isdecimal() and int(path.stem) not in but
+        path
+        for path in directory.glob(f"*{_MANIFEST_SUFFIX}")
+        if path.stem.isdecimal() and int(path.stem) not in exclude
     )
     return {name for path in others if (record := _read_manifest(directory, path.name)) for name in record.names}
 
 
-def _keep_iteration(directory: Path, manifest: _OutputManifest, loop: Path) -> None:
+def _add_iteration_to_loop(directory: Path, manifest: _OutputManifest, loop: Path) -> None:
     """Add the outputs of a finished iteration to the entries of its loop. This can be repeated after a crash."""
-    (directory / _KEPT).mkdir(exist_ok=True)
+    (directory / _LOOP_MARKER).mkdir(exist_ok=True)
     for number, name in enumerate(manifest.names):
         entry = loop / hashlib.sha256(os.fsencode(name)).hexdigest()
         if (first := _read_manifest(entry)) is None:
             (entry / "before").mkdir(mode=0o700, parents=True, exist_ok=True)
             with suppress(FileNotFoundError):
                 (directory / "before" / str(number)).rename(entry / "before" / "0")
-            made = [
-                parent_fd for parent_fd in map(str, reversed(Path(name).parents)) if parent_fd in manifest.created_dirs
-            ]
-            first = manifest._replace(names=[name], created_dirs=made)
+            created = [parent for parent in map(str, reversed(Path(name).parents)) if parent in manifest.created_dirs]
+            first = manifest._replace(names=[name], created_dirs=created)
         latest = first._replace(fingerprints=[manifest.fingerprints[number]], attempt=manifest.attempt)
-        with open_directory(entry) as dir_fd:
-            write_atomically(dir_fd, "outputs", json.dumps(latest).encode())
+        _write_manifest(entry, latest)
 
 
 def _undo_loop(loop: Path, run_dir: Path, work_dir: Path, *, last_attempt: int) -> None:
@@ -314,7 +316,7 @@ def _undo_loop(loop: Path, run_dir: Path, work_dir: Path, *, last_attempt: int) 
     for entry in sorted(entries, key=lambda entry: -entries[entry].iteration):
         _roll_back_outputs(entry, run_dir, include_complete=True)
     with suppress(FileNotFoundError):
-        loop.rename(work_dir / f"{TRASH_PREFIX}{secrets.token_hex(8)}")
+        loop.rename(work_dir / generate_trash_name())
 
 
 def _remove_outputs(record: _OutputManifest, run_dir: Path, work_dir: Path, keep: Container[str] = ()) -> None:
@@ -322,7 +324,7 @@ def _remove_outputs(record: _OutputManifest, run_dir: Path, work_dir: Path, keep
     for name, expected in zip(record.names, record.fingerprints, strict=True):
         if name not in keep and expected and compute_fingerprint(run_dir, name) == expected:
             with suppress(FileNotFoundError), open_parent(run_dir, name) as parent_fd:
-                os.rename(Path(name).name, work_dir / f"{TRASH_PREFIX}{secrets.token_hex(8)}", src_dir_fd=parent_fd)
+                os.rename(Path(name).name, work_dir / generate_trash_name(), src_dir_fd=parent_fd)
     _remove_created_dirs(record, run_dir)
 
 
@@ -341,16 +343,18 @@ def _read_manifest(directory: Path, name: str = "outputs") -> _OutputManifest | 
         return None
 
 
+def _write_manifest(directory: Path, manifest: _OutputManifest, name: str = "outputs", *, sync: bool = False) -> None:
+    with open_directory(directory) as dir_fd:
+        write_atomically(dir_fd, name, json.dumps(manifest).encode(), sync=sync)
+
+
 def _move_output(directory: Path, number: int, name: str, run_dir: Path) -> None:
     """Move one output into the run directory and back up the file that it replaces, unless it has already moved."""
     output, backup = directory / "files" / name, directory / "before" / str(number)
     if not os.path.lexists(output):
         return
     # A later attempt may have renamed this attempt's directory.
-    with (
-        open_parent(run_dir, name, create=True) as parent_fd,
-        suppress(FileNotFoundError),
-    ):
+    with open_parent(run_dir, name, create=True) as parent_fd, suppress(FileNotFoundError):
         if os.path.lexists(backup):  # Something has been written to the output's path since the first backup.
             backup = backup.with_name(secrets.token_hex(8))
         with suppress(FileNotFoundError):

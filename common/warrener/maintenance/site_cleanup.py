@@ -325,7 +325,7 @@ class SiteCleaner:
                 failures, message = 1, f"{directory}: {error.strerror or error}"
             else:
                 message = (
-                    f"{directory}/.gone-*: an entry belongs to another user or is a mount point; remove it as root"
+                    f"{directory}/.trash-*: an entry belongs to another user or is a mount point; remove it as root"
                 )
             if failures and message not in result.errors:
                 result.errors.append(message)

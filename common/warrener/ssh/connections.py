@@ -185,8 +185,8 @@ class SshConnectionPool:
         import asyncssh  # The import is slow, and few workers need it.
 
         name, port = host
-        named = f"{name}:{port}" if port else name
-        known_hosts, trust = self._directory / "known_hosts", f"`warrener admin targets trust {named}`"
+        address = f"{name}:{port}" if port else name
+        known_hosts, trust = self._directory / "known_hosts", f"`warrener admin targets trust {address}`"
         if not known_hosts.is_file():
             raise UnavailableError(
                 f"this worker has no trusted SSH hosts: {known_hosts} is missing; run {trust} to create it"
@@ -213,7 +213,7 @@ class SshConnectionPool:
             if isinstance(error, asyncssh.Error | ConnectionResetError | BrokenPipeError):
                 self._record_login(host)
             raise UnavailableError(
-                f"{named} cannot be reached: {explain_connection_error(describe_error(error))}"
+                f"{address} cannot be reached: {explain_connection_error(describe_error(error))}"
             ) from error
 
     def _list_usable_keys(self) -> list[str]:
@@ -227,10 +227,10 @@ class SshConnectionPool:
                 asyncssh.read_private_key(key)
                 usable.append(str(key))
         if found and not usable:
-            own = self._directory / "id_warrener"
+            new_key = self._directory / "id_warrener"
             raise UnavailableError(
                 f"every key in {self._directory} has a passphrase or cannot be read; create one for this worker:"
-                f' ssh-keygen -t ed25519 -N "" -f {own}'
+                f' ssh-keygen -t ed25519 -N "" -f {new_key}'
             )
         return usable
 

@@ -105,9 +105,9 @@ def open_parent_dir(file: ConfinedPath, *, create: bool = False) -> Iterator[int
     directory = os.open(file.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         for depth, name in enumerate(file.names[:-1], start=1):
-            deeper = _open_child_dir(directory, name, file, depth, create=create)
+            child = _open_child_dir(directory, name, file, depth, create=create)
             os.close(directory)
-            directory = deeper
+            directory = child
         yield directory
     finally:
         os.close(directory)

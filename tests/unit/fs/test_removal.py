@@ -68,7 +68,7 @@ def test_interrupted_removal_is_finished_later(tmp_path: Path) -> None:
     move_to_trash(tmp_path, "run")
     with pytest.raises(CleanupStoppedError):
         empty_trash(tmp_path, step)
-    assert len(list(tmp_path.glob(".gone-*/*"))) == 50
+    assert len(list(tmp_path.glob(".trash-*/*"))) == 50
     assert empty_trash(tmp_path, nothing) == 0
     assert list(tmp_path.iterdir()) == []
 

@@ -145,11 +145,11 @@ def test_output_nested_in_another_is_committed_with_it(testbed: WorkDirTestbed) 
 
 def test_starting_attempt_does_not_empty_trash_of_other_attempts(testbed: WorkDirTestbed) -> None:
     testbed.own(1).prepare(testbed.run)
-    gone = {path.name for path in testbed.work.glob(".gone-*")}
+    gone = {path.name for path in testbed.work.glob(".trash-*")}
     AttemptWorkDirectory(testbed.work, AttemptRef(RUN, 4, 1)).prepare(testbed.run)
-    assert gone == {path.name for path in testbed.work.glob(".gone-*")} != set()
+    assert gone == {path.name for path in testbed.work.glob(".trash-*")} != set()
     testbed.own(1).remove()
-    assert not list(testbed.work.glob(".gone-*"))
+    assert not list(testbed.work.glob(".trash-*"))
 
 
 def replaces_inputs(testbed: WorkDirTestbed) -> None:

@@ -93,7 +93,7 @@ async def test_output_that_already_exists_locally_is_not_downloaded(site: SiteLa
     (run / "data").mkdir()
     (run / "data/same").write_bytes(DATA)
     (run / "data/other").write_bytes(b"atad")
-    host = HostileHost(JobFile("data", "folder", 0o755), offered("data/same"), offered("data/other"))
+    host = HostileHost(JobFile("data", "directory", 0o755), offered("data/same"), offered("data/other"))
     await brought_back(site, host, ["data"])
     assert host.read == ["data/other"]
     assert {path.name: path.read_bytes() for path in (run / "data").iterdir()} == {"same": DATA, "other": DATA}

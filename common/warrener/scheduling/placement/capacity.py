@@ -94,14 +94,13 @@ class PlacementCostTable:
                 for k in in_time
             }
         for preference, weight in candidate.prefer:
-            matching, unmet = (
-                self._find_matching(preference),
-                (get_preference_cost_ms(weight, matches=False), get_preference_cost_ms(weight, matches=True)),
-            )
-            costs = {k: cost + unmet[k in matching] for k, cost in costs.items()}
-        for bias in candidate.affinity_costs:
-            by_value = dict(bias.costs_ms)
-            extra = {k: by_value.get(samples[k].attributes.get(bias.attribute), bias.others_ms) for k in costs}
+            matching = self._find_matching(preference)
+            met_ms = get_preference_cost_ms(weight, matches=True)
+            unmet_ms = get_preference_cost_ms(weight, matches=False)
+            costs = {k: cost + (met_ms if k in matching else unmet_ms) for k, cost in costs.items()}
+        for affinity in candidate.affinity_costs:
+            by_value = dict(affinity.costs_ms)
+            extra = {k: by_value.get(samples[k].attributes.get(affinity.attribute), affinity.others_ms) for k in costs}
             costs = {k: costs[k] + cost for k, cost in extra.items() if cost is not None}
         return costs
 
@@ -174,11 +173,7 @@ class FreeCapacity:
     def __init__(self, cost_table: PlacementCostTable) -> None:
         self.cost_table, self._nodes = cost_table, cost_table.nodes
         self.free = [node.free for node in self._nodes]
-        self._spare = {
-            n: reserved_node.backfill.spare
-            for n, reserved_node in enumerate(self._nodes)
-            if reserved_node.backfill is not None
-        }
+        self._spare = {n: node.backfill.spare for n, node in enumerate(self._nodes) if node.backfill is not None}
         # Both hold heaps of (cost, negated free slots, node). A stale entry can only look too good, so it is refreshed
         # when it reaches the top.
         self._members: dict[tuple[NodeCohort, ResourceVector], list[tuple[int, int, int]]] = {}
@@ -187,11 +182,9 @@ class FreeCapacity:
     def count_fitting(self, candidate: PlacementCandidate, n: int) -> int:
         """Return how many tasks like this candidate fit on node `n`."""
         times = self.free[n].count_fitting(candidate.need)
-        return (
-            min(times, self._spare[n].count_fitting(candidate.need))
-            if n in self._spare and self._exceeds_backfill_window(candidate, n)
-            else times
-        )
+        if n in self._spare and self._exceeds_backfill_window(candidate, n):
+            return min(times, self._spare[n].count_fitting(candidate.need))
+        return times
 
     def allocate(self, candidate: PlacementCandidate, n: int, times: int = 1) -> None:
         """Allocate capacity on node `n` for `times` tasks like this candidate."""
@@ -295,13 +288,9 @@ def compute_vacancy(need: ResourceVector, free: ResourceVector, releases: Iterab
 def choose_reserved_worker(vacancies: Mapping[str, Vacancy], reserved: str | None = None) -> str:
     """Return the worker that will have capacity first. Keep the `reserved` worker unless another is clearly sooner."""
     first = min(vacancies, key=lambda worker: (*vacancies[worker][:2], worker))
-    if (
-        reserved in vacancies
-        and reserved is not None
-        and not vacancies[first].in_s < _RESERVATION_MOVE_RATIO * vacancies[reserved].in_s
-    ):
-        return reserved
-    return first
+    if reserved is None or reserved not in vacancies:
+        return first
+    return first if vacancies[first].in_s < _RESERVATION_MOVE_RATIO * vacancies[reserved].in_s else reserved
 
 
 def estimate_p95_duration_s(expected_s: float, spread: float = DEFAULT_SPREAD) -> float:

@@ -68,7 +68,7 @@ class PlacementCandidate(NamedTuple):
     def names(self) -> frozenset[str]:
         """The names of the worker attributes that affect this candidate's costs."""
         requirements = (*self.requires, *(requirement for requirement, _ in self.prefer))
-        return frozenset(bias.attribute for bias in self.affinity_costs).union(
+        return frozenset(affinity.attribute for affinity in self.affinity_costs).union(
             *(requirement.names for requirement in requirements)
         )
 
@@ -118,11 +118,9 @@ def explain_mismatch(candidate: PlacementCandidate, node: PlacementNode) -> str 
     for requirement in candidate.requires:
         if not requirement.matches(node.attributes):
             return f"without {requirement.text}"
-    return (
-        None
-        if node.capacity.count_fitting(candidate.need)
-        else f"without {candidate.need.describe_excess(node.capacity)[0]}"
-    )
+    if not node.capacity.count_fitting(candidate.need):
+        return f"without {candidate.need.describe_excess(node.capacity)[0]}"
+    return None
 
 
 def itemize_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> dict[str, int]:

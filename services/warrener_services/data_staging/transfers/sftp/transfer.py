@@ -163,7 +163,9 @@ class SftpTransfer(DirectoryTransfer):
         async with self._open_session(new, f"cannot stage to {directory}") as session:
             await self._make_directory(session, staging_path, root, staging_dir)
             self._created_dirs = {
-                made for made in self._created_dirs if made[0] != new.host_name or not is_within(made[1], staging_path)
+                (host, path)
+                for host, path in self._created_dirs
+                if host != new.host_name or not is_within(path, staging_path)
             }
             await self._verify_checksums(new, {f"{staging_path}/{file.path}": file.sha256 for file in files}, directory)
             await self._sync(new, staging_path, files)
@@ -184,13 +186,13 @@ class SftpTransfer(DirectoryTransfer):
             await file.sync()
             await file.close()
 
-    async def _verify_checksums(self, remote: SshLocation, sums: Mapping[str, str], location: str) -> None:
+    async def _verify_checksums(self, remote: SshLocation, checksums: Mapping[str, str], location: str) -> None:
         """Verify remote files, if the host can compute checksums.
 
         Remove any that differ and raise `TaskFailedError`.
         """
-        found = await get_remote_checksums(self._hosts, remote.ssh_host, list(sums))
-        mismatched = [path for path, sum_ in found.items() if sum_ != sums[path]]
+        found = await get_remote_checksums(self._hosts, remote.ssh_host, list(checksums))
+        mismatched = [path for path, checksum in found.items() if checksum != checksums[path]]
         if mismatched:
             session = await self._hosts.get_sftp(remote.ssh_host)
             for path in mismatched:
@@ -198,7 +200,7 @@ class SftpTransfer(DirectoryTransfer):
             raise TaskFailedError(
                 FailureCause.STAGE,
                 f"cannot stage to {location}: an uploaded file has the sha256 {found[mismatched[0]]}, "
-                f"but {sums[mismatched[0]]} was expected",
+                f"but {checksums[mismatched[0]]} was expected",
             )
 
     async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: SshRoot, url: str) -> str:
