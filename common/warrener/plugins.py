@@ -8,7 +8,7 @@ used, so a broken plug-in does not affect anything else. See docs/plugins.md.
 from __future__ import annotations
 
 import gc
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
@@ -48,6 +48,8 @@ class PluginGroup(Generic[T]):
     group: str
     noun: str
     base: Callable[..., T]  # mypy does not accept an abstract class as a `type[T]`.
+    _classes: dict[str, tuple[object, type[T]]] = field(default_factory=dict, init=False, repr=False, compare=False)
+    """The loaded classes by name, each with the entry points it was found among, which tests replace."""
 
     def list_names(self) -> list[str]:
         """Return the sorted names of the installed implementations, without importing them."""
@@ -60,7 +62,11 @@ class PluginGroup(Generic[T]):
             PluginError: If no package or several packages register the name, if the import fails, or if the object is
                 not a subclass of `base`.
         """
-        return cast("type[T]", self._load(name, "a subclass", _is_subclass))
+        # Validating a large workflow calls this for thousands of URLs and requirements, so the result is cached.
+        entry_points = list_entry_points()
+        if name not in self._classes or self._classes[name][0] is not entry_points:
+            self._classes[name] = entry_points, cast("type[T]", self._load(name, "a subclass", _is_subclass))
+        return self._classes[name][1]
 
     def load_instance(self, name: str) -> T:
         """Like `load`, for an interface whose entry points refer to instances of `base` instead of subclasses."""

@@ -25,6 +25,8 @@ from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_size
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.transfers.base import FileStatus
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.http import HttpTransfer
@@ -515,6 +517,43 @@ def test_sizes_are_formatted_with_units() -> None:
     assert [format_size(size) for size in (0, 999, 48_200, 3_000_000, 5 * 10**15)] == [
         "0 B", "999 B", "48.2 kB", "3.0 MB", "5000.0 TB",
     ]  # fmt: skip
+
+
+# ── file sensors ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+async def check_sensor(site: SiteLayout, directory: Path, location: str, **fields: str) -> SensorResult:
+    check = SensorCheck.model_construct(type="file", location=location, **fields)
+    return await StageExecutor(open_transfers(site, stage_roots=(directory,))).check_sensor(check)
+
+
+@pytest.mark.parametrize(("location", "size_bytes"), [("set/", 3), ("file:set/a", 1)])
+async def test_sensor_waits_for_location_and_done_marker(
+    site: SiteLayout, directory: Path, location: str, size_bytes: int
+) -> None:
+    assert (await check_sensor(site, directory, location)).state == "absent"
+    (directory / "set").mkdir()
+    (directory / "set/a").write_bytes(b"a")
+    (directory / "set/b").write_bytes(b"bb")
+    assert "done marker" in (await check_sensor(site, directory, location, done_marker="done")).message
+    (directory / "set/done").touch()
+    result = await check_sensor(site, directory, location, done_marker="done")
+    assert (result.state, result.output["size_bytes"]) == ("present", size_bytes)
+
+
+class BucketTransfer(HttpTransfer):
+    async def stat(self, location: str) -> FileStatus:
+        return FileStatus(is_directory=False, size_bytes=7, version="etag")
+
+
+async def test_sensor_supports_schemes_whose_transfer_reports_status(
+    site: SiteLayout, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    register_plugin(monkeypatch, "warrener.transfers", "bucket", f"{__name__}:BucketTransfer")
+    assert (await check_sensor(site, directory, "bucket://b/key")).fingerprint == "7 etag"
+    with pytest.raises(TaskFailedError, match="cannot check https: URLs") as failed:
+        await check_sensor(site, directory, "https://example.org/a")
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 # ── destinations that collide ────────────────────────────────────────────────────────────────────────────────────

@@ -270,14 +270,14 @@ TRANSFERS: Final = PluginGroup[Transfer]("warrener.transfers", "transfer", Trans
 
 def load_transfer_class(url: str) -> type[Transfer]:
     """Return the class of the transfer for a URL. Raises `ValueError`, for use in validators, if there is none."""
-    scheme, installed = url.partition(":")[0], TRANSFERS.list_names()
-    if scheme not in installed:
-        if scheme in ("ssh", "rsync"):
-            hint = "; use sftp:, which the same servers support"
-        else:
-            hint = suggest_name(scheme, installed) or "; install a transfer plug-in for this scheme"
-        raise ValueError(f"staging supports {', '.join(f'{name}:' for name in installed)}, not {scheme[:40]}:{hint}")
+    scheme = url.partition(":")[0]
     try:
         return TRANSFERS.load(scheme)
     except PluginError as error:
-        raise ValueError(str(error)) from error
+        if scheme in (installed := TRANSFERS.list_names()):
+            raise ValueError(str(error)) from error
+    if scheme in ("ssh", "rsync"):
+        hint = "; use sftp:, which the same servers support"
+    else:
+        hint = suggest_name(scheme, installed) or "; install a transfer plug-in for this scheme"
+    raise ValueError(f"staging supports {', '.join(f'{name}:' for name in installed)}, not {scheme[:40]}:{hint}")
