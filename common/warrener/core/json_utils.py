@@ -19,3 +19,12 @@ dump_json_unicode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).
 
 `dump_json` writes most of these characters as six-character escape sequences.
 """
+
+
+def parse_json_object(text: str | None) -> dict[str, Json]:
+    """Parse a stored JSON object. The result is empty if the text is missing, corrupt or not an object."""
+    try:
+        parsed = json.loads(text or "{}")
+    except (ValueError, TypeError, RecursionError):
+        return {}
+    return parsed if isinstance(parsed, dict) else {}

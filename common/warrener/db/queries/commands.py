@@ -10,9 +10,10 @@ from typing import Any, TypeVar
 from sqlalchemy import ColumnElement, Connection, Integer, Select, Table, bindparam, exists, select
 
 from warrener.core.ids import RunId
+from warrener.core.json_utils import parse_json_object
 from warrener.db.batch_parameters import build_text_parameter
 from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
-from warrener.db.rows.commands import TICKET_FIELD, AuditEntry, RunCommand, parse_detail
+from warrener.db.rows.commands import TICKET_FIELD, AuditEntry, RunCommand
 from warrener.db.rows.runs import RunExclusion
 from warrener.db.tables import IS_PENDING, audit_entries, run_commands, runs
 
@@ -43,7 +44,7 @@ class SqlCommandQueries:
             query = select(*(table.c[field.name] for field in fields(row_type)))
             query = query.join(bound.table, table.c.run == bound.table.c.text).where(table.c.detail.is_not(None))
             rows = self._connection.execute(query, bound.bind((one,) for one in runs))
-            return [row_type(*row) for row in rows if parse_detail(row.detail).get(TICKET_FIELD) == ticket]
+            return [row_type(*row) for row in rows if parse_json_object(row.detail).get(TICKET_FIELD) == ticket]
 
         # Read the commands first, so that a command executed in between is seen twice instead of being missed.
         return read(run_commands, RunCommand), read(audit_entries, AuditEntry)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal, NamedTuple, Protocol
 
 from warrener.core.ids import RunId
-from warrener.core.json_utils import Json
 from warrener.db.rows.runs import RunExclusion, RunRow
 
 CommandAction = Literal[
@@ -41,15 +39,6 @@ CANCEL_ALL_DETAIL = '{"everything":true}'
 """The `detail` of a cancel command that also stops the tasks that a normal cancellation leaves running."""
 OPERATOR_CANCEL_DETAIL = '{"by_operator":true}'
 """The `detail` of an operator's first cancel command. A cancel command without a detail is automatic."""
-
-
-def parse_detail(detail: str | None) -> dict[str, Json]:
-    """Parse the `detail` of a command or an audit entry. It is empty if it is missing or corrupt."""
-    try:
-        parsed = json.loads(detail or "{}")
-    except ValueError:
-        return {}
-    return parsed if isinstance(parsed, dict) else {}
 
 
 def get_operator_cancel_detail(run: RunRow) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -11,6 +10,7 @@ from typing import Any, Protocol
 from pydantic import TypeAdapter
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
+from warrener.core.json_utils import parse_json_object
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_queues import TaskQueue
@@ -109,11 +109,7 @@ class TaskRow:
 
     def parse_spec(self) -> dict[str, Any]:
         """Return the task spec, which may be unresolved. It is empty if the column is corrupt."""
-        try:
-            spec = json.loads(self.spec)
-        except (ValueError, TypeError):
-            return {}
-        return spec if isinstance(spec, dict) else {}
+        return parse_json_object(self.spec)
 
     @property
     def for_each(self) -> Mapping[str, Any]:

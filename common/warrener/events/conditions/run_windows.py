@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from itertools import islice, product
+from typing import TypedDict
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.field_types import MIN_DATETIME
@@ -44,12 +45,26 @@ _RESTART_POLL = 5 * SECOND
 """A rejected restart produces no event, so the window is checked again after this interval."""
 _MAX_ROWS = 5 * MAX_WINDOW_MEMBERS
 _MEMBER_COST, _SEARCH_COST = 50_000, 10_000
-_MEMBERS_PENDING = {"to_come": True}
-"""The placeholder for members that have not appeared yet.
-
-It does not expire at the end of the interval, because a run with a logical time in the interval may be submitted late.
-"""
 _MemberState = tuple[str, RunId | None]
+
+
+class WindowMembers(TypedDict, total=False):
+    """The resolved members of a window, which are stored in the progress of its wait."""
+
+    runs: Sequence[RunId]
+    """The runs of a workflow without a schedule, or the runs found by `LAST_RUN` or `LAST_SUCCESS`."""
+    times: Sequence[str]
+    """The logical times of a schedule."""
+    missing: int
+    """The number of members that do not exist or are no longer known."""
+    missing_reason: str
+    version: int
+    """The workflow version for which the times were recomputed."""
+    is_pending: bool
+    """Whether the members have not appeared yet.
+
+    This does not end with the interval, because a run with a logical time in the interval may be submitted late.
+    """
 
 
 def get_time_key(logical: datetime | None) -> str:
@@ -95,16 +110,16 @@ def _get_awaited_runs(check_context: CheckContext, run: str) -> set[str]:
 
 
 def _evaluate_window(
-    journal: EventJournal, project: str, condition: JsonObject, members: JsonObject | None
+    journal: EventJournal, project: str, condition: JsonObject, members: WindowMembers | None
 ) -> ConditionResult:
     name = build_schedule_name(project, condition["workflow"])
     row = journal.tx.schedules.load([name]).get(name)
-    if not members or members == _MEMBERS_PENDING:
+    if not members or members.get("is_pending"):
         members = _resolve_members(journal, name, row, condition, has_waited=bool(members))
     elif row is not None and _was_rescheduled(row, members.get("times", ())):
         members = {**_resolve_members(journal, name, row, condition, has_waited=True), "version": row.deployed.version}
     member_states: dict[str, _MemberState] = {
-        f"an earlier run ({n + 1})": (members["why"], None) for n in range(members.get("lacks", 0))
+        f"an earlier run ({n + 1})": (members["missing_reason"], None) for n in range(members.get("missing", 0))
     }
     runs = (
         {row_of_run.run: row_of_run for row_of_run in journal.rows.list_runs_by_id(members["runs"])}
@@ -124,8 +139,8 @@ def _evaluate_window(
         *members.get("times", ()),
         *(key for run in runs.values() for key in (get_time_key(run.time), get_time_key(None))),
     }
-    is_resolved = not members.get("lacks") or (
-        members["why"] == _BEFORE_FIRST and condition["before_first"] == "ignore"
+    is_resolved = not members.get("missing") or (
+        members["missing_reason"] == _BEFORE_FIRST and condition["before_first"] == "ignore"
     )
     keys = keys if is_resolved and member_states and len(keys) <= MAX_INTEREST_KEYS else {ANY_KEY}
     found = (
@@ -162,46 +177,43 @@ def _was_rescheduled(row: ScheduleRow, texts: Sequence[str]) -> bool:
 
 def _resolve_members(
     journal: EventJournal, name: str, row: ScheduleRow | None, condition: JsonObject, *, has_waited: bool
-) -> JsonObject:
+) -> WindowMembers:
     window, (start, end) = parse_window(condition["runs"]), map(datetime.fromisoformat, condition["interval"])
     is_scheduled = row is not None and row.deployed.rule is not None
     if window.counts_runs:
         return _resolve_last_runs(journal, name, window, end, is_scheduled=is_scheduled)
     if row is None or not is_scheduled:
-        found, member_type = (
-            [run.run for run in reversed(journal.rows.list_runs_between(name, start, end, MAX_WINDOW_MEMBERS + 1))],
-            "runs",
-        )
-        if (forgotten_until := journal.rows.get_purged_until(name)) is not None and start <= forgotten_until:
-            return {"runs": found, "lacks": 1, "why": _PURGED}
+        found = [run.run for run in reversed(journal.rows.list_runs_between(name, start, end, MAX_WINDOW_MEMBERS + 1))]
+        if (purged_until := journal.rows.get_purged_until(name)) is not None and start <= purged_until:
+            return {"runs": found, "missing": 1, "missing_reason": _PURGED}
         if len(found) < condition.get("at_least", 1) and (
             has_waited or (end > journal.now and not condition.get("is_own"))
         ):
-            return _MEMBERS_PENDING
+            return {"is_pending": True}
         if not found:
             had_begun = journal.rows.list_runs_between(name, MIN_DATETIME, start, 1)
-            return {"lacks": 1, "why": _SKIPPED if had_begun else _BEFORE_FIRST}
-        members: Sequence[str] = found
+            return {"missing": 1, "missing_reason": _SKIPPED if had_begun else _BEFORE_FIRST}
+        members: WindowMembers = {"runs": found}
+        count = len(found)
     else:
-        members, member_type = _list_logical_times(journal, row, start, end), "times"
-        if not members and condition.get("is_own"):
-            return {"lacks": 1, "why": _BEFORE_FIRST}
-    if not condition.get("at_least", 1) <= len(members) <= MAX_WINDOW_MEMBERS:
-        count_text = (
-            f"more than {MAX_WINDOW_MEMBERS:,}" if len(members) > MAX_WINDOW_MEMBERS else f"{len(members) or 'no'}"
-        )
+        times = _list_logical_times(journal, row, start, end)
+        members, count = {"times": times}, len(times)
+        if not times and condition.get("is_own"):
+            return {"missing": 1, "missing_reason": _BEFORE_FIRST}
+    if not condition.get("at_least", 1) <= count <= MAX_WINDOW_MEMBERS:
+        count_text = f"more than {MAX_WINDOW_MEMBERS:,}" if count > MAX_WINDOW_MEMBERS else f"{count or 'no'}"
         message = (
             f"{condition['workflow']} has {count_text} runs from {format_timestamp(start)} to {format_timestamp(end)}"
         )
         raise TaskFailedError(
             FailureCause.REJECTED, f"the window {condition['runs']} can never be met: {message}; choose another window"
         )
-    return {member_type: members}
+    return members
 
 
 def _resolve_last_runs(
     journal: EventJournal, name: str, window: TimeWindow, before: datetime, *, is_scheduled: bool
-) -> JsonObject:
+) -> WindowMembers:
     """Resolve `LAST_RUN` or `LAST_SUCCESS`. All runs for one logical time of a schedule form one member."""
     states, wanted = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
     found: dict[object, TimedRun] = {}
@@ -212,10 +224,14 @@ def _resolve_last_runs(
         if len(page) < wanted:
             break
         before = page[-1].time
-    forgotten_until = journal.rows.get_purged_until(name)
-    known = [run.run for run in found.values() if forgotten_until is None or run.time > forgotten_until]
+    purged_until = journal.rows.get_purged_until(name)
+    known = [run.run for run in found.values() if purged_until is None or run.time > purged_until]
     last = known[-window.last : wanted]
-    return {"runs": last[::-1], "lacks": window.size - len(last), "why": _PURGED if forgotten_until else _BEFORE_FIRST}
+    return {
+        "runs": last[::-1],
+        "missing": window.size - len(last),
+        "missing_reason": _PURGED if purged_until else _BEFORE_FIRST,
+    }
 
 
 def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime, end: datetime) -> list[str]:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from warrener.core.errors import UnavailableError
+from warrener.core.json_utils import parse_json_object
 from warrener.db.base import Transaction
 from warrener.events.journal import MAX_SUBSCRIPTIONS
 from warrener.events.topics import get_display_name
@@ -42,7 +43,7 @@ def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Ca
         tx.events.consumers.find(MAX_SOURCES, type="source"),
         tx.events.subscriptions.find(MAX_SUBSCRIPTIONS),
     )
-    pushed = (row for row in subscriptions if '"webhook":' in row.rule or '"amqp":' in row.rule)
+    pushed = (row for row in subscriptions if parse_json_object(row.rule).keys() & {"webhook", "amqp"})
     return {
         **{row.name: partial(consume_source, gateway, get_display_name(row.name)) for row in sources},
         **{row.name: partial(push_forever, gateway, row.name) for row in pushed},

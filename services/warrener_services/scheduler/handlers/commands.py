@@ -14,7 +14,7 @@ from typing import Any
 from warrener.core.errors import FailureCause
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import dump_json, parse_json_object
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
 from warrener.core.task_states import (
@@ -27,8 +27,6 @@ from warrener.core.task_states import (
     apply_transition,
 )
 from warrener.db.rows.commands import (
-    CANCEL_ALL_DETAIL,
-    OPERATOR_CANCEL_DETAIL,
     REOPENING_ACTIONS,
     RunCommand,
     get_operator_cancel_detail,
@@ -233,13 +231,12 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     if run.state == RunState.ACCEPTED and not run.tasks:
         tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
         return True
-    cancel_all = detail == CANCEL_ALL_DETAIL
-    if detail == OPERATOR_CANCEL_DETAIL:
+    options = parse_json_object(detail)
+    cancel_all, by_operator = bool(options.get("everything")), bool(options.get("by_operator"))
+    if by_operator:
         run.cancelled_by_operator = True
     # Cancelling ends a pause, so that `finally` and cleanup tasks can start. A pause of the parent run still applies.
-    if run.paused_at is not None and (
-        detail in (OPERATOR_CANCEL_DETAIL, CANCEL_ALL_DETAIL) or run.parent not in tick.state.runs.paused
-    ):
+    if run.paused_at is not None and (by_operator or cancel_all or run.parent not in tick.state.runs.paused):
         end_pause(tick, run)
     is_expanded = run.state != RunState.ACCEPTED
     if is_expanded:

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef, new_run_id
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import dump_json, parse_json_object
 from warrener.core.kinds import MAX_OUTPUT_BYTES
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState, Transition
@@ -138,7 +138,7 @@ def _has_same_work(tick: Tick, row: TaskRow, previous: RunRow) -> bool:
     if has_same_params and _has_base_definition(tick, previous, _get_child_definition(tick, row, body["name"])):
         return True
     audit_entries = tick.tx.commands.list_audit_entries(previous.id)
-    return any(entry.problem is None and '"digest"' in (entry.detail or "") for entry in audit_entries)
+    return any(entry.problem is None and "digest" in parse_json_object(entry.detail) for entry in audit_entries)
 
 
 def _has_base_definition(tick: Tick, run: RunRow, definition: WorkflowDefinition) -> bool:

@@ -18,10 +18,10 @@ from operator import itemgetter
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import SkipReason, TaskFlag, TaskState, Transition
-from warrener.db.rows.commands import AuditEntry, parse_detail
+from warrener.db.rows.commands import AuditEntry
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.graph import list_run_windows, validate_run_windows
@@ -337,7 +337,7 @@ def apply_latest_specs(
 
 
 def _is_revision_entry(entry: AuditEntry) -> bool:
-    return entry.action == "change" or (entry.action == "rerun" and "digest" in parse_detail(entry.detail))
+    return entry.action == "change" or (entry.action == "rerun" and "digest" in parse_json_object(entry.detail))
 
 
 def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str, Any]) -> RunRevision:
