@@ -120,9 +120,9 @@ def _finish_what_is_lost() -> Sequence[Patch]:
 
 def _skip_the_schedulers_fence() -> Sequence[Patch]:
     """Allow a scheduler to write to shards that another scheduler acquired while it was blocked."""
-    from warrener.db.queries.shards import SqlShardQueries
+    from warrener.db.queries.shards import ShardQueries
 
-    return [(SqlShardQueries, "fence", lambda self, epochs: None)]
+    return [(ShardQueries, "fence", lambda self, epochs: None)]
 
 
 def _accept_forged_reports() -> Sequence[Patch]:

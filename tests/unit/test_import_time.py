@@ -33,6 +33,16 @@ def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
     assert printed_by(poll) == "[]"
 
 
+@pytest.mark.parametrize("package", ["warrener_services.cli.commands", "warrener.workflow", "warrener.db.rows"])
+def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> None:
+    poll = (
+        f"import importlib, pkgutil, sys, {package}\n"
+        f"for module in pkgutil.walk_packages({package}.__path__, '{package}.'): importlib.import_module(module.name)\n"
+        "print('sqlalchemy' in sys.modules)"
+    )
+    assert printed_by(poll) == "False"
+
+
 def test_gc_threshold_is_raised_before_heavy_imports() -> None:
     poll = "import gc, sys, warrener_services; print(gc.get_threshold()[0], 'pydantic' in sys.modules)"
     assert printed_by(poll) == f"{GC_THRESHOLDS[0]} False"

@@ -13,8 +13,7 @@ Every implementation of `Store` guarantees the following:
   has written to the shard, and `FencedError` is raised.
 * Readers never wait for writers.
 
-Each group of tables has a module in `warrener.db.rows` with its row types and query interface, and a module of the same
-name in `warrener.db.queries` with the SQL.
+This module imports SQLAlchemy. A module that the CLI or a worker loads must import it only under `TYPE_CHECKING`.
 """
 
 from __future__ import annotations
@@ -24,56 +23,62 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Protocol, TypeVar
 
+from sqlalchemy import Connection
+
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.ids import RunId
+from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
-from warrener.db.rows.commands import CommandQueries
-from warrener.db.rows.configuration import ConfigFileQueries, SettingQueries
-from warrener.db.rows.diagnostics import DiagnosticQueries, MessageQueries
-from warrener.db.rows.events import EventQueries
-from warrener.db.rows.host_restrictions import HostRestrictionQueries
-from warrener.db.rows.limits import LimitQueries
-from warrener.db.rows.maps import MapQueries
-from warrener.db.rows.retention import RetentionQueries
-from warrener.db.rows.runs import CodePackageQueries, RunQueries
-from warrener.db.rows.schedules import OccurrenceQueries, ScheduleQueries
-from warrener.db.rows.shards import SchedulerQueries, ShardQueries
-from warrener.db.rows.suspensions import SuspensionQueries
-from warrener.db.rows.tasks import RunTimeQueries, TaskQueries
-from warrener.db.rows.workers import WorkerQueries
+from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
+from warrener.db.queries.commands import CommandQueries
+from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
+from warrener.db.queries.diagnostics import DiagnosticQueries, MessageQueries
+from warrener.db.queries.events import EventQueries
+from warrener.db.queries.host_restrictions import HostRestrictionQueries
+from warrener.db.queries.limits import LimitQueries
+from warrener.db.queries.maps import MapQueries
+from warrener.db.queries.retention import RetentionQueries
+from warrener.db.queries.runs import CodePackageQueries, RunQueries
+from warrener.db.queries.schedules import OccurrenceQueries, ScheduleQueries
+from warrener.db.queries.shards import SchedulerQueries, ShardQueries
+from warrener.db.queries.suspensions import SuspensionQueries
+from warrener.db.queries.tasks import RunTimeQueries, TaskQueries
+from warrener.db.queries.workers import WorkerQueries
+from warrener.db.tables import scheduling, targets
 
 T = TypeVar("T")
 
 
-class Transaction(Protocol):
+class Transaction:
     """The queries and writes that are available to a function running in a transaction."""
 
-    shards: ShardQueries
-    schedulers: SchedulerQueries
-    workers: WorkerQueries
-    runs: RunQueries
-    packages: CodePackageQueries
-    tasks: TaskQueries
-    maps: MapQueries
-    messages: MessageQueries
-    commands: CommandQueries
-    diagnostics: DiagnosticQueries
-    retention: RetentionQueries
-    run_times: RunTimeQueries
-    configuration: SettingQueries
-    targets: ConfigFileQueries
-    scheduling: ConfigFileQueries
-    alerts: AlertQueries
-    notifications: NotificationQueries
-    email_addresses: EmailAddressQueries
-    overdue: OverdueQueries
-    suspensions: SuspensionQueries
-    host_restrictions: HostRestrictionQueries
-    limits: LimitQueries
-    schedules: ScheduleQueries
-    occurrences: OccurrenceQueries
-    events: EventQueries
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self.shards = ShardQueries(connection)
+        self.schedulers = SchedulerQueries(connection)
+        self.workers = WorkerQueries(connection)
+        self.runs = RunQueries(connection)
+        self.packages = CodePackageQueries(connection)
+        self.tasks = TaskQueries(connection)
+        self.maps = MapQueries(connection)
+        self.messages = MessageQueries(connection)
+        self.commands = CommandQueries(connection)
+        self.diagnostics = DiagnosticQueries(connection)
+        self.retention = RetentionQueries(connection)
+        self.run_times = RunTimeQueries(connection)
+        self.configuration = SettingQueries(connection)
+        self.targets = ConfigFileQueries(connection, targets)
+        self.scheduling = ConfigFileQueries(connection, scheduling)
+        self.alerts = AlertQueries(connection)
+        self.notifications = NotificationQueries(connection)
+        self.email_addresses = EmailAddressQueries(connection)
+        self.overdue = OverdueQueries(connection)
+        self.suspensions = SuspensionQueries(connection)
+        self.host_restrictions = HostRestrictionQueries(connection)
+        self.limits = LimitQueries(connection)
+        self.schedules = ScheduleQueries(connection)
+        self.occurrences = OccurrenceQueries(connection)
+        self.events = EventQueries(connection)
 
     def write(self, changes: ChangeSet) -> None:
         """Write a change set as part of this transaction.
@@ -84,7 +89,15 @@ class Transaction(Protocol):
             StoreRejectedError: If the ID or the idempotency key of a new run already exists.
             FencedError: If a shard epoch is outdated, or a task is no longer in its expected state and attempt.
         """
-        ...
+        if self._connection.dialect.name == "postgresql":
+            write_to_postgresql(self._connection, changes)
+        else:
+            epochs_hold = bool(changes.tasks.updated or changes.tasks.new) and increment_change_number(
+                self._connection, changes.epochs
+            )
+            if changes.epochs and not epochs_hold:
+                self.shards.fence(changes.epochs)
+            write_to_sqlite(self._connection, changes)
 
 
 @dataclass(frozen=True, slots=True)

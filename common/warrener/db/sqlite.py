@@ -21,8 +21,8 @@ from sqlalchemy import URL, Connection, Engine, create_engine, event
 from sqlalchemy.exc import OperationalError
 
 from warrener.core.errors import StoreRejectedError, StoreUnavailableError
+from warrener.db.base import Transaction
 from warrener.db.driver import ChangeProducer, DatabaseDriver, PendingWrite, T, TransactionMode
-from warrener.db.transaction import create_transaction
 from warrener.fs.threads import await_uninterruptibly
 
 _CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
@@ -203,7 +203,7 @@ async def _apply_after(database: DatabaseDriver, read: ChangeProducer[T], previo
 
     def read_and_write(connection: Connection) -> T:
         result, changes = read(connection)
-        create_transaction(connection).write(changes)
+        Transaction(connection).write(changes)
         return result
 
     return await database.run(read_and_write, "transact")

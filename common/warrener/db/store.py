@@ -39,7 +39,6 @@ from warrener.db.driver import DatabaseDriver, PendingWrite, T, TransactionMode
 from warrener.db.postgresql import PostgresqlDriver
 from warrener.db.sqlite import SqliteDriver, raise_if_corrupt
 from warrener.db.tables import installation, restore_points, shards
-from warrener.db.transaction import create_transaction
 
 _SQLITE_PREFIX = "sqlite:///"
 _URL_PARAMETERS = {"sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl"}
@@ -103,20 +102,20 @@ class SqlStore(AsyncCloseable):
         return await self._run(_read_database_time, "read")
 
     async def transact(self, work: Callable[[Transaction], T]) -> T:
-        return await self._run(lambda connection: work(create_transaction(connection)), "transact")
+        return await self._run(lambda connection: work(Transaction(connection)), "transact")
 
     async def apply(self, work: Callable[[Transaction], tuple[T, ChangeSet]]) -> T:
         previous, current = self._last_write, PendingWrite()
         self._last_write = current
 
         def read(connection: Connection) -> tuple[T, ChangeSet]:
-            return work(create_transaction(connection))
+            return work(Transaction(connection))
 
         with current:
             return await self._translate_errors(self._database.apply(read, None if previous.is_done else previous))
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
-        return await self._run(lambda connection: work(create_transaction(connection)), "read")
+        return await self._run(lambda connection: work(Transaction(connection)), "read")
 
     async def read_raw(self, work: Callable[[Connection], T]) -> T:
         """Run a read-only function on the raw connection, for cases in which the tables may be missing or newer."""

@@ -15,7 +15,8 @@ from warrener.core.run_states import RunState
 from warrener.core.timezones import SUPPORTED_YEARS, format_timestamp, get_timezone
 from warrener.core.validation import format_location, suggest_name
 from warrener.db.base import Transaction
-from warrener.db.rows.events import ANY_KEY, ConsumerRow, DatasetRow, DeliveryOutcome, EventQueries, TopicLinkRow
+from warrener.db.queries.events import EventQueries
+from warrener.db.rows.events import ANY_KEY, ConsumerRow, DatasetRow, DeliveryOutcome, TopicLinkRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import DeploymentRow, build_schedule_name
 from warrener.events.consumer import build_dead_letter_alert

@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
 from itertools import islice
-from typing import Annotated, Any, Literal, NamedTuple, Self
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 
@@ -33,7 +33,6 @@ from warrener.core.validation import (
     sort_problems,
     suggest_name,
 )
-from warrener.db.base import Transaction
 from warrener.messages.base import NameText
 from warrener.scheduling.limits import MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, merge_limit_uses, parse_limit_uses
 from warrener.scheduling.ordering import DEFAULT_SHARE_KEY
@@ -44,6 +43,9 @@ from warrener.workflow.spec.base import SpecModel, validate_model
 from warrener.workflow.spec.task import ClassName, LimitList, Priority
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.requirements import parse_requirement
+
+if TYPE_CHECKING:
+    from warrener.db.base import Transaction
 
 MAX_POLICY_BYTES = 1024 * 1024
 DEFAULT_CLASS = "default"

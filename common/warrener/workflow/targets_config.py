@@ -33,7 +33,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import cached_property, partial
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, Field, ValidationError, model_validator
 
@@ -60,7 +60,6 @@ from warrener.core.validation import (
     format_problems,
     sort_problems,
 )
-from warrener.db.base import Transaction
 from warrener.plugins import PluginError
 from warrener.scheduling.retries import format_duration
 from warrener.scheduling.task_policy import TaskPolicy
@@ -76,6 +75,9 @@ from warrener.workflow.planning.target_settings import (
 from warrener.workflow.spec.base import NameRule, SpecModel, validate_model, validate_name
 from warrener.workflow.spec.kinds import APPLICATION_NAME_REGEX, ResourcesSpec, validate_batch_option
 from warrener.workflow.templates import TEMPLATE_OPEN
+
+if TYPE_CHECKING:
+    from warrener.db.base import Transaction
 
 MAX_TARGETS_FILE_BYTES = 256 * 1024
 """The maximum size of the targets file as JSON."""

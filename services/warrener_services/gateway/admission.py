@@ -14,7 +14,6 @@ from warrener.api.runs import SubmitResponse
 from warrener.core.cpu_limit import CpuClock, CpuLimit
 from warrener.core.errors import ConflictError, InvalidWorkflowError, OverloadedError
 from warrener.db.base import Transaction
-from warrener.db.rows.limits import load_limit_maximums
 from warrener.db.rows.runs import DefinitionRow
 from warrener.events.graph import validate_run_windows
 from warrener.scheduling.limits import check_limit_uses
@@ -96,7 +95,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
 
 async def find_policy_violations(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
     """Return the reasons why new runs of a submission must be rejected: its targets, classes, limits or windows."""
-    bounds = await gateway.read(lambda tx: load_limit_maximums(tx.limits)) if submission.limits else {}
+    bounds = await gateway.read(lambda tx: tx.limits.get_maximums()) if submission.limits else {}
     unsatisfiable = (
         await gateway.read(lambda tx: [*validate_run_windows(tx, submission.rows[0], submission.windows)])
         if submission.windows

@@ -1,1 +1,1 @@
-"""SQL implementations of the query interfaces, which are defined and documented in `warrener.db.rows`."""
+"""The SQL queries, with one module per group of tables. `Transaction` has an attribute for each class."""

@@ -43,13 +43,14 @@ _ALERT_ROW_FIELDS = (
 )  # fmt: skip
 
 
-class SqlAlertQueries:
-    """The SQL implementation of `AlertQueries`."""
+class AlertQueries:
+    """Queries for alerts and incidents."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
+        """Store an alert that arrived in a message. A repeated message ID is ignored."""
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
         fields = {name: getattr(alert, name) for name in _ALERT_FIELDS}
         row = {
@@ -78,6 +79,7 @@ class SqlAlertQueries:
         return [_to_alert_row(row) for row in rows]
 
     def load(self, ids: Collection[int]) -> Sequence[AlertRow]:
+        """Return the alerts with these IDs, oldest first."""
         if not ids:
             return []
         query = select(alerts).where(alerts.c.id.in_(sorted(ids))).order_by(alerts.c.id)
@@ -88,16 +90,19 @@ class SqlAlertQueries:
         self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(values))
 
     def list_unprocessed(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
+        """Return unprocessed alerts, oldest first. `only` restricts the result to the alert with that ID."""
         query = select(alerts).where(alerts.c.processed_at.is_(None)).order_by(alerts.c.id).limit(limit)
         if only is not None:
             query = query.where(alerts.c.id == only)
         return [_to_alert_row(row) for row in self._connection.execute(query)]
 
     def list_unprocessed_ids(self, limit: int) -> Sequence[int]:
+        """Return the IDs of unprocessed alerts, oldest first."""
         query = select(alerts.c.id).where(alerts.c.processed_at.is_(None)).order_by(alerts.c.id).limit(limit)
         return list(self._connection.scalars(query))
 
     def mark_unreadable(self, alert_id: int, now: datetime) -> None:
+        """Mark an unreadable alert as processed and resolved, and free its incident key for another alert."""
         values = {
             "processed_at": now,
             "resolved_at": now,
@@ -107,6 +112,7 @@ class SqlAlertQueries:
         self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(values))
 
     def get_latest(self, incidents: Collection[str]) -> dict[str, AlertRow]:
+        """Return the latest processed alert for each of these incident keys."""
         if not incidents:
             return {}
         last = (
@@ -118,6 +124,7 @@ class SqlAlertQueries:
         return {row.incident: _to_alert_row(row) for row in found}
 
     def list_unresolved(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
+        """Return the unresolved incidents of one kind that have an ID above `after`, oldest first."""
         query = select(alerts).where(
             alerts.c.kind == kind, alerts.c.resolved == false(), alerts.c.resolved_at.is_(None)
         )
@@ -125,6 +132,11 @@ class SqlAlertQueries:
         return [_to_alert_row(row) for row in self._connection.execute(query.order_by(alerts.c.id).limit(limit))]
 
     def save_processed(self, processed: ProcessedAlerts, now: datetime) -> None:
+        """Save the result of processing alerts.
+
+        Raises:
+            FencedError: If another alert processor has already processed one of them.
+        """
         changed = 0
         if processed.opened:
             condition = alerts.c.id.in_(processed.opened) & alerts.c.processed_at.is_(None)
@@ -167,13 +179,17 @@ _RUN_COLUMNS = (
 )  # fmt: skip
 
 
-class SqlOverdueQueries:
-    """The SQL implementation of `OverdueQueries`."""
+class OverdueQueries:
+    """Queries for tasks and runs that are taking longer than they should."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def list_overdue_tasks(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[OverdueTask]:
+        """Return unfinished tasks whose deadline has passed, earliest deadline first.
+
+        `after` is the `(deadline_at, run, n)` of the last task on the previous page.
+        """
         moment, run, n = after
         further = (tasks.c.run > run) | ((tasks.c.run == run) & (tasks.c.n > n))
         first = (
@@ -192,6 +208,7 @@ class SqlOverdueQueries:
         return [OverdueTask(*row) for row in rows]
 
     def get_unfinished_tasks(self, run: str) -> dict[int, UnfinishedTask]:
+        """Return the unfinished tasks of a run, by task number."""
         query = select(tasks.c.n, tasks.c.name, tasks.c.policy, tasks.c.deadline_at, tasks.c.started_at)
         rows = self._connection.execute(
             query.where(tasks.c.run == run, tasks.c.finished_at.is_(None), tasks.c.parent.is_(None))
@@ -209,6 +226,11 @@ class SqlOverdueQueries:
     def list_unfinished_runs(
         self, after: tuple[datetime, str], before: datetime, limit: int
     ) -> Sequence[UnfinishedRun]:
+        """Return unfinished runs that were accepted up to `before`, oldest first.
+
+        `after` is the `(accepted_at, run)` of the last run on the previous page. The page is shorter than `limit` if
+        the runs have many tasks.
+        """
         query = select(*_RUN_COLUMNS).where(runs.c.finished_at.is_(None), runs.c.accepted_at <= before)
         query = query.where(runs.c.deadline_base_at.is_(None) | (runs.c.deadline_base_at <= before))
         moment, run = after
@@ -223,6 +245,7 @@ class SqlOverdueQueries:
         return self._add_last_activity(page)
 
     def get_unfinished_runs(self, ids: Collection[str]) -> dict[str, UnfinishedRun]:
+        """Return those of the given runs that are unfinished, by ID."""
         found = select(*_RUN_COLUMNS).where(runs.c.id.in_(sorted(ids)), runs.c.finished_at.is_(None)) if ids else None
         rows = [] if found is None else self._connection.execute(found).all()
         return {run.run: run for run in self._add_last_activity(rows)}
@@ -243,6 +266,7 @@ class SqlOverdueQueries:
         ]  # fmt: skip
 
     def count_ready(self, maximum: int) -> int:
+        """Count the ready tasks in all shards, stopping at `maximum`."""
         some = select(tasks.c.n).where(IS_READY).limit(maximum).subquery()
         return self._connection.scalar(select(func.count()).select_from(some)) or 0
 
@@ -250,18 +274,20 @@ class SqlOverdueQueries:
 _NOTIFICATION_FIELDS = tuple(field.name for field in fields(NotificationRow))
 
 
-class SqlNotificationQueries:
-    """The SQL implementation of `NotificationQueries`."""
+class NotificationQueries:
+    """Queries for notifications."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def lock(self) -> None:
+        """Block other alert processors until this transaction commits."""
         # This row serves as a mutex, as it does for the configuration. SQLite needs no lock, because it has only one
         # writer.
         self._connection.execute(select(installation.c.id).with_for_update())
 
     def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
+        """Return the latest notification for each pair of destination and group."""
         if not groups:
             return {}
         key = (notifications.c.destination, notifications.c.group)
@@ -284,6 +310,7 @@ class SqlNotificationQueries:
             self._connection.execute(insert(_NOTIFICATIONS_TABLE), rows)
 
     def update_content(self, notification: NotificationRow) -> None:
+        """Update the content of a notification, or raise `FencedError` if it has been sealed in the meantime."""
         open_ = (_NOTIFICATIONS_TABLE.c.id == notification.id) & ~_NOTIFICATIONS_TABLE.c.sealed
         written = self._connection.execute(
             update(_NOTIFICATIONS_TABLE).where(open_).values(content=notification.content)
@@ -292,6 +319,7 @@ class SqlNotificationQueries:
             raise FencedError("a notification was claimed for sending while alerts were being added to it")
 
     def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
+        """Return the notifications that are due for sending, whether or not they are claimed."""
         query = select(_NOTIFICATIONS_TABLE).where(
             _NOTIFICATIONS_TABLE.c.ended_at.is_(None), _NOTIFICATIONS_TABLE.c.next_try_at <= now
         )
@@ -301,6 +329,7 @@ class SqlNotificationQueries:
         ]
 
     def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
+        """Claim and seal a notification, or return `None` if it has changed since `seen` was read."""
         holder = (
             _NOTIFICATIONS_TABLE.c.claimed_by.is_(None)
             if seen.claimed_by is None
@@ -320,9 +349,11 @@ class SqlNotificationQueries:
         )
 
     def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
+        """Record the final outcome of a claimed notification."""
         self._update_claimed(claimed, ended_at=now, outcome=outcome, claimed_by=None)
 
     def reschedule(self, claimed: NotificationRow, next_try_at: datetime, outcome: str, *, sealed: bool) -> None:
+        """Release a claimed notification and schedule its next delivery attempt."""
         self._update_claimed(claimed, next_try_at=next_try_at, outcome=outcome, sealed=sealed, claimed_by=None)
 
     def _update_claimed(self, claimed: NotificationRow, **values: Any) -> None:
@@ -341,8 +372,8 @@ def _to_notification_row(row: Row[Any]) -> NotificationRow:
     return NotificationRow(**{name: getattr(row, name) for name in _NOTIFICATION_FIELDS})
 
 
-class SqlEmailAddressQueries:
-    """The SQL implementation of `EmailAddressQueries`."""
+class EmailAddressQueries:
+    """Queries for owners' email addresses. Writers must call `NotificationQueries.lock` first."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

@@ -20,8 +20,8 @@ from warrener.db.tables import IS_PENDING, audit_entries, run_commands, runs
 T = TypeVar("T", RunCommand, AuditEntry)
 
 
-class SqlCommandQueries:
-    """The SQL implementation of `CommandQueries`."""
+class CommandQueries:
+    """Queries for pending run commands and for the audit entries of executed ones."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -29,15 +29,18 @@ class SqlCommandQueries:
     def list_pending(
         self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[RunCommand]:
+        """Return the commands for these shards that are not deferred, oldest first."""
         query = _build_select_pending(to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(is_not_excluded(run_commands.c.run, exclude))
         return [RunCommand(*row) for row in self._connection.execute(query, {"limit": limit})]
 
     def list_by_run(self, run: RunId) -> Sequence[RunCommand]:
+        """Return the pending commands for one run, oldest first."""
         return [RunCommand(*row) for row in self._connection.execute(_build_select_by_run(), {"run": run})]
 
     def find_by_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[RunCommand], Sequence[AuditEntry]]:
+        """Return the pending commands and the audit entries of these runs that carry the given ticket."""
         bound = build_text_parameter(self._connection.dialect.name)
 
         def read(table: Table, row_type: type[T]) -> list[T]:
@@ -50,6 +53,7 @@ class SqlCommandQueries:
         return read(run_commands, RunCommand), read(audit_entries, AuditEntry)
 
     def list_audit_entries(self, run: RunId) -> Sequence[AuditEntry]:
+        """Return the audit entries of a run, oldest first."""
         return [AuditEntry(*row) for row in self._connection.execute(_build_select_audit_entries(), {"run": run})]
 
 

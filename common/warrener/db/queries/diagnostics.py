@@ -26,13 +26,14 @@ def parse_headers(text: str) -> dict[str, str]:
     return {str(name): str(value) for name, value in found.items()} if isinstance(found, dict) else {}
 
 
-class SqlMessageQueries:
-    """The SQL implementation of `MessageQueries`."""
+class MessageQueries:
+    """Queries for the inbox of handled message IDs and the outbox of unsent messages."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def filter_handled(self, message_ids: Sequence[str]) -> set[str]:
+        """Return those of the message IDs that are in the inbox, which means that they were already handled."""
         bound = build_text_parameter(self._connection.dialect.name)
         query = select(inbox.c.message_id).where(inbox.c.message_id.in_(select(bound.table.c.text)))
         return set(self._connection.scalars(query, bound.bind((one,) for one in message_ids)))
@@ -55,6 +56,7 @@ class SqlMessageQueries:
         ]
 
     def purge_inbox(self, before: datetime, limit: int) -> int:
+        """Delete up to `limit` inbox rows that are older than `before`, and return their number."""
         old = select(inbox.c.message_id).where(inbox.c.at < before).limit(limit)
         return self._connection.execute(delete(inbox).where(inbox.c.message_id.in_(old))).rowcount
 
@@ -62,13 +64,14 @@ class SqlMessageQueries:
 _STALE_REPORT_COLUMNS = ("run", "n", "attempt", "worker", "reason", "report", "at")
 
 
-class SqlDiagnosticQueries:
-    """The SQL implementation of `DiagnosticQueries`."""
+class DiagnosticQueries:
+    """Queries for logs, stale reports and dead letters."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def list_log_chunks(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
+        """Return the chunks that extend beyond the offset `start`, in order. Chunks may overlap."""
         rows = self._connection.execute(
             select(logs.c.run, logs.c.n, logs.c.attempt, logs.c.stream, logs.c.start, logs.c.text, logs.c.at)
             .where(logs.c.run == ref.run, logs.c.n == ref.n, logs.c.attempt == attempt)
@@ -99,6 +102,10 @@ class SqlDiagnosticQueries:
         self._connection.execute(delete(dead_letters).where(dead_letters.c.id == dead_letter_id))
 
     def trim_dead_letters(self, max_count: int, max_bytes: int) -> int:
+        """Delete the oldest dead letters until both limits are met, and return the number deleted.
+
+        The deletion is executed immediately, not as part of a `ChangeSet`.
+        """
         newest = (
             select(dead_letters.c.id, func.length(dead_letters.c.body))
             .order_by(dead_letters.c.id.desc())

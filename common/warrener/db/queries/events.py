@@ -1,7 +1,7 @@
 """SQL queries for the event processor's tables.
 
-`SqlKeyedTable` provides generic access to one table by key or by column values, and caches each form of statement.
-`SqlEventQueries` adds the queries that need more than that.
+`KeyedTable` provides generic access to one table by key or by column values, and caches each form of statement.
+`EventQueries` adds the queries that need more than that.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate
 from operator import itemgetter
-from typing import Any, Generic
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from sqlalchemy import (
     ColumnElement,
@@ -44,11 +44,22 @@ from warrener.db.rows.commands import REOPENING_ACTIONS
 from warrener.db.rows.events import (
     ANY_KEY,
     INHERITANCE_TOPIC,
+    CacheEntryRow,
+    CacheStatsRow,
+    ConsumerRow,
+    DatasetReadRow,
+    DatasetRow,
     DatasetVersionRow,
+    DeliveryRow,
     InboxItemRow,
+    InheritedUrgencyRow,
     JournalEntryRow,
-    R,
+    PendingBatchRow,
+    SubscriptionRow,
     TimedRun,
+    TopicLinkRow,
+    WaitInterestRow,
+    WaitRow,
     WakeupRow,
 )
 from warrener.db.rows.runs import RunExclusion
@@ -68,14 +79,20 @@ from warrener.db.tables import (
     waits,
     wakeups,
 )
+from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.ordering import Urgency, combine_urgencies
+
+R = TypeVar("R")
 
 LIMIT_PARAMETER = bindparam("limit", type_=Integer())
 _ColumnNames = tuple[str, ...]
 
 
-class SqlKeyedTable(Generic[R]):
-    """The SQL implementation of `KeyedTable`, for a table that was generated from a row class."""
+class KeyedTable(Generic[R]):
+    """Generic access to the rows of one table.
+
+    A key of several columns is a tuple. Each keyword argument in `equal` requires a column to have the given value.
+    """
 
     def __init__(self, connection: Connection, table: Table) -> None:
         self._connection, self._table, self._dialect = connection, table, connection.dialect.name
@@ -89,15 +106,21 @@ class SqlKeyedTable(Generic[R]):
         return {self._get_key(row): row for row in self._select_matching(self._keys, self._to_key_tuples(keys), {})}
 
     def list_where_in(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
+        """Return the rows whose `column` holds one of the given values."""
         return sorted(self._select_matching((column,), [(one,) for one in {*values}], equal), key=self._get_key)
 
     def find(self, limit: int, /, *, after: Any = None, backwards: bool = False, **equal: Any) -> list[R]:
+        """Return up to `limit` matching rows in key order, starting past the value `after` in the last key column."""
         query = _build_find(self._table, (*equal,), is_bounded=after is not None, backwards=backwards)
         return self.read(query, {**equal, "after": after, "limit": limit})
 
     def list_due(
         self, by: datetime, limit: int, exclude: tuple[str, Sequence[Any]] | None = None, /, **equal: Any
     ) -> list[R]:
+        """Return the rows whose `due_at` is not later than `by`, earliest first.
+
+        `exclude` is a column name and the values for which rows are skipped.
+        """
         query = _build_select_due(self._table, (*equal,))
         if exclude is not None:
             query = query.where(self._table.c[exclude[0]].not_in(exclude[1]))
@@ -109,6 +132,7 @@ class SqlKeyedTable(Generic[R]):
         return self._connection.execute(query, {**equal, "after": after, "limit": maximum}).scalar_one()
 
     def put(self, *rows: R, keep_existing: bool = False) -> None:
+        """Insert the rows, replacing those with the same keys unless `keep_existing` is true."""
         last: list[Any] = [*{self._get_key(row): row for row in rows}.values()]
         if last:
             statement, bound = _build_upsert(self._table, self._dialect, keep_existing=keep_existing)
@@ -223,17 +247,38 @@ _SELECT_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]
 )
 
 
-class SqlEventQueries:
-    """The SQL implementation of `EventQueries`."""
+class EventQueries:
+    """The event processor's tables, and the queries that need more than a lookup by key."""
+
+    inbox_items: KeyedTable[InboxItemRow]
+    wakeups: KeyedTable[WakeupRow]
+    entries: KeyedTable[JournalEntryRow]
+    datasets: KeyedTable[DatasetRow]
+    versions: KeyedTable[DatasetVersionRow]
+    reads: KeyedTable[DatasetReadRow]
+    links: KeyedTable[TopicLinkRow]
+    consumers: KeyedTable[ConsumerRow]
+    deliveries: KeyedTable[DeliveryRow]
+    pending_batches: KeyedTable[PendingBatchRow]
+    waits: KeyedTable[WaitRow]
+    interests: KeyedTable[WaitInterestRow]
+    inherited_urgencies: KeyedTable[InheritedUrgencyRow]
+    results: KeyedTable[CacheEntryRow]
+    cache_stats: KeyedTable[CacheStatsRow]
+    circuits: KeyedTable[Circuit]
+    subscriptions: KeyedTable[SubscriptionRow]
 
     def __init__(self, connection: Connection) -> None:
         self._connection, self._dialect = connection, connection.dialect.name
 
-    def __getattr__(self, table: str) -> Any:
-        """Return the accessor for a table. Accessors are created on demand, because most transactions need none."""
-        return SqlKeyedTable(self._connection, metadata.tables[table])
+    if not TYPE_CHECKING:  # Type checkers would otherwise accept any attribute name.
+
+        def __getattr__(self, table: str) -> KeyedTable[Any]:
+            """Return the accessor for a table. Accessors are created on demand, because most transactions need none."""
+            return KeyedTable(self._connection, metadata.tables[table])
 
     def lock(self) -> int:
+        """Block other writers until this transaction commits, and return the last journal offset."""
         if self._dialect == "postgresql":
             self._connection.execute(_FORCE_INDEX_SCANS)
         return int(self._connection.execute(_LOCK_JOURNAL).scalar_one())
@@ -245,11 +290,13 @@ class SqlEventQueries:
         return self._connection.scalar(select(journal.c.offset)) or 0
 
     def get_next_due_times(self) -> dict[str, datetime]:
+        """Return the time at which each table next needs processing, by table name. Inbox items are due immediately."""
         first_item_id, *moments = self._connection.execute(_SELECT_NEXT_DUE).one()
         timed = {table.name: moment for table, moment in zip(_TIMED_TABLES, moments, strict=True) if moment}
         return timed if first_item_id is None else {inbox_items.name: MIN_DATETIME, **timed}
 
     def list_inbox_items(self, limit: int) -> tuple[Sequence[InboxItemRow], bool]:
+        """Return the oldest inbox items, and whether the list is complete. Large items make the page shorter."""
         return self._read_page(inbox_items, 0, limit)
 
     def list_wakeups(
@@ -263,6 +310,10 @@ class SqlEventQueries:
     def list_entries(
         self, topic: str, after: int, limit: int, key: str | None = None
     ) -> tuple[Sequence[JournalEntryRow], bool]:
+        """Return a topic's entries after an offset, and whether the list is complete.
+
+        Large entries make the page shorter.
+        """
         return self._read_page(entries, after, limit, topic=topic, **({} if key is None else {"key": key}))
 
     def _read_page(self, table: Table, after: int, limit: int, **equal: Any) -> tuple[list[Any], bool]:
@@ -270,18 +321,21 @@ class SqlEventQueries:
             _build_select_lengths(table, (*equal,)), {**equal, "after": after, "limit": limit}
         ).all()
         fit = max(1, sum(length <= _PAGE_CHARACTERS for length in accumulate(lengths)))
-        rows = SqlKeyedTable[Any](self._connection, table).find(fit, after=after, **equal) if lengths else []
+        rows = KeyedTable[Any](self._connection, table).find(fit, after=after, **equal) if lengths else []
         return rows, len(rows) == len(lengths) < limit
 
     def get_offset_before(self, topic: str, moment: datetime) -> int:
+        """Return the offset of a topic's last entry before the given time, or 0 if there is none."""
         query = select(entries.c.offset).where(entries.c.topic == topic, entries.c.at < moment)
         return self._connection.scalar(query.order_by(entries.c.offset.desc()).limit(1)) or 0
 
     def get_latest_versions(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], DatasetVersionRow]:
+        """Return the newest version for each pair of topic and partition."""
         query, bound = _build_select_latest(self._dialect)
         return {(row.topic, row.partition): row for row in self.versions.read(query, bound.bind({*partitions}))}
 
     def wake_waits(self, updates: Collection[tuple[str, str]], now: datetime) -> None:
+        """Mark the waits that are interested in these topics and keys as due. `ANY_KEY` matches all keys of a topic."""
         keys = {one for topic, key in updates if key != ANY_KEY for one in ((topic, key), (topic, ANY_KEY))}
         for columns, values in (
             (("topic", "key"), keys),
@@ -292,6 +346,7 @@ class SqlEventQueries:
                 self._connection.execute(statement, {"now": now, **bound.bind(values)})
 
     def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
+        """Return the highest urgency of the waits for each recipient, including the urgency that their runs inherit."""
         condition, bound = build_in_texts_condition(self._connection, interests.c.key, recipients)
         waiters = interests.join(waits, waits.c.name == interests.c.wait)
         query = select(interests.c.key, *_aggregate_urgency(waits), *_aggregate_urgency(inherited_urgencies)).group_by(
@@ -306,6 +361,10 @@ class SqlEventQueries:
         }
 
     def list_runs_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[TimedRun]:
+        """Return a workflow's latest top-level runs from `start` up to but not including `end`.
+
+        This method, `list_runs_by_id` and `list_latest_runs` also find the recorded outcomes of deleted runs.
+        """
         return self._list_runs(schedule, start, end, limit)
 
     def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[TimedRun]:
@@ -320,9 +379,11 @@ class SqlEventQueries:
     def list_latest_runs(
         self, schedule: str, before: datetime, states: Collection[str], limit: int
     ) -> Sequence[TimedRun]:
+        """Return a workflow's latest runs in the given states. `failed` also matches runs that are being retried."""
         return self._list_runs(schedule, MIN_DATETIME, before, limit, sorted(states))
 
     def get_purged_until(self, schedule: str) -> datetime | None:
+        """Return the time up to which a workflow's run outcomes have been deleted, or `None` if none have been."""
         at = run_outcomes.c
         query = select(at.time, at.state).where(at.workflow == schedule).order_by(at.time, at.run)
         oldest = self._connection.execute(query.limit(1)).first()

@@ -15,8 +15,8 @@ _CRASH_COLUMNS = ("run", "n", "attempt", "shard", "worker", "instance_id", "at")
 _SELECT_QUARANTINES = select(quarantines).order_by(quarantines.c.host)
 
 
-class SqlHostRestrictionQueries:
-    """The SQL implementation of `HostRestrictionQueries`."""
+class HostRestrictionQueries:
+    """Queries for host quarantines and worker crashes."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -29,6 +29,7 @@ class SqlHostRestrictionQueries:
         ]
 
     def list_worker_crashes(self, shards: Collection[int]) -> Sequence[WorkerCrashRow]:
+        """Return the worker crashes that unfinished tasks are suspected of causing, sorted by attempt."""
         rows = self._connection.execute(
             select(*(worker_crashes.c[name] for name in _CRASH_COLUMNS))
             .join(tasks, (tasks.c.run == worker_crashes.c.run) & (tasks.c.n == worker_crashes.c.n))

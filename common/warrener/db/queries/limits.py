@@ -47,31 +47,40 @@ _SELECT_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
 _ALLOCATION_COLUMNS = tuple(limit_allocations.c[name] for name in LimitAllocation._fields)
 
 
-class SqlLimitQueries:
-    """The SQL implementation of `LimitQueries`."""
+class LimitQueries:
+    """Queries for the installation's limits."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def list_all(self) -> Sequence[LimitRow]:
+        """Return all limits, sorted by name."""
         rows = self._connection.execute(_SELECT_LIMITS)
         return [LimitRow(row.name, row.maximum, row.by, row.reason, row.at, _to_start_rate(row)) for row in rows]
 
+    def get_maximums(self) -> dict[str, int]:
+        """Return the maximum of each limit, by name."""
+        return {limit.name: limit.maximum for limit in self.list_all()}
+
     def set(self, limit: LimitRow) -> None:
+        """Store a limit, replacing any earlier one with the same name."""
         self.remove(limit.name)
         values = {"name": limit.name, "maximum": limit.maximum, "by": limit.by, "reason": limit.reason, "at": limit.at}
         self._connection.execute(insert(limits), values | (limit.rate._asdict() if limit.rate else {}))
 
     def remove(self, name: str) -> bool:
+        """Delete a limit, and return whether it existed."""
         return bool(self._connection.execute(delete(limits).where(limits.c.name == name)).rowcount)
 
     def count_limited_tasks(self) -> Sequence[LimitedTaskCount]:
+        """Count the in-flight and the ready tasks that are subject to limits, by ready queue."""
         return [
             *self._count_by_ready_queue(IS_IN_FLIGHT, in_flight=True),
             *self._count_by_ready_queue(IS_READY, in_flight=False),
         ]
 
     def count_in_flight(self, shards: Collection[int]) -> Sequence[LimitedTaskCount]:
+        """Count the in-flight tasks of these shards that are subject to limits, by ready queue."""
         return self._count_by_ready_queue(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards)), in_flight=True)
 
     def _count_by_ready_queue(
@@ -88,6 +97,7 @@ class SqlLimitQueries:
         ]
 
     def list_tasks(self, keys: Collection[SchedulingKey], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
+        """Return the first in-flight tasks, or the first ready tasks, that belong to these ready queues."""
         since = tasks.c.dispatched_at if in_flight else tasks.c.ready_at
         order = (since,) if in_flight else map(text, TASK_SORT_COLUMNS)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
@@ -98,11 +108,13 @@ class SqlLimitQueries:
         return [LimitHolder(*row) for row in rows]
 
     def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
+        """Return the limits retained by tasks in the given shards, or in all shards, oldest first."""
         conditions = () if shards is None else (retained_limits.c.shard.in_(sorted(shards)),)
         query = select(retained_limits).where(*conditions).order_by(retained_limits.c.at)
         return [RetainedLimitRow(*row) for row in self._connection.execute(query)]
 
     def list_holds(self) -> Sequence[LimitHoldRow]:
+        """Return all holds, oldest first. Schedulers delete expired holds."""
         return [LimitHoldRow(*row) for row in self._connection.execute(_SELECT_HOLDS)]
 
     def add_hold(self, hold: LimitHoldRow) -> None:
@@ -112,6 +124,7 @@ class SqlLimitQueries:
         self._connection.execute(delete(holds).where(holds.c.id == hold_id))
 
     def get_buckets(self, names: Collection[str]) -> Mapping[str, TokenBucketRow]:
+        """Return the token buckets of these limits, by name. A missing bucket is full."""
         condition, bound = build_in_texts_condition(self._connection, buckets.c.name, names)
         return {
             row.name: TokenBucketRow(*row) for row in self._connection.execute(select(buckets).where(condition), bound)
@@ -126,20 +139,24 @@ class SqlLimitQueries:
     def list_share_usage(
         self, since: datetime | None = None, *, exclude_scheduler: str = ""
     ) -> Sequence[ShareUsageRow]:
+        """Return the fair-share usage written since the given time, except that of `exclude_scheduler`."""
         query = select(share_usage).where(
             share_usage.c.scheduler != exclude_scheduler, *(() if since is None else (share_usage.c.at >= since,))
         )
         return [ShareUsageRow(*row) for row in self._connection.execute(query)]
 
     def purge(self, now: datetime, usage_before: datetime) -> None:
+        """Delete full token buckets, and fair-share usage that was last written before `usage_before`."""
         self.lock()
         self._connection.execute(delete(buckets).where(buckets.c.full_at < now))
         self._connection.execute(delete(share_usage).where(share_usage.c.at < usage_before))
 
     def lock(self) -> None:
+        """Acquire the lock on limit allocations, and hold it until this transaction commits."""
         self._connection.execute(_LOCK_LIMITS)  # SQLite needs no lock, because it has only one writer.
 
     def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
+        """Return the allocations of these limits, by limit name and scheduler."""
         found: dict[str, dict[str, LimitAllocation]] = defaultdict(dict)
         condition, bound = build_in_texts_condition(self._connection, limit_allocations.c.name, names)
         query = select(limit_allocations.c.name, limit_allocations.c.scheduler, *_ALLOCATION_COLUMNS).where(condition)
@@ -148,6 +165,7 @@ class SqlLimitQueries:
         return found
 
     def save_allocations(self, scheduler: str, allocations: Mapping[str, LimitAllocation]) -> None:
+        """Replace a scheduler's allocations of the given limits. An empty allocation is deleted."""
         if not allocations:
             return
         condition, bound = build_in_texts_condition(self._connection, limit_allocations.c.name, allocations)
@@ -163,9 +181,11 @@ class SqlLimitQueries:
             self._connection.execute(statement, new.bind(rows))
 
     def delete_other_allocations(self, schedulers: Collection[str]) -> None:
+        """Delete the allocations of all schedulers except the given ones."""
         self._connection.execute(_DELETE_OTHER_ALLOCATIONS, {"staying": sorted(schedulers)})
 
     def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
+        """Return a scheduler's allocations, by limit name."""
         query = select(limit_allocations.c.name, *_ALLOCATION_COLUMNS).where(limit_allocations.c.scheduler == scheduler)
         return {name: LimitAllocation(*allocation) for name, *allocation in self._connection.execute(query)}
 

@@ -19,13 +19,14 @@ IS_REPLACED = (
 """The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
 
 
-class SqlMapQueries:
-    """The SQL implementation of `MapQueries`."""
+class MapQueries:
+    """Queries for maps and their items."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def list_open(self, shards: Collection[int]) -> Sequence[MapRow]:
+        """Return the maps in these shards whose items are still in progress."""
         query = select(maps).where(IS_OPEN, maps.c.shard.in_(sorted(shards)))
         return [MapRow(**row) for row in self._connection.execute(query).mappings()]
 
@@ -41,19 +42,23 @@ class SqlMapQueries:
         return {row.ref: row for row in rows}
 
     def get_last_task_number(self, run: RunId) -> int:
+        """Return the highest task number in a run, including the numbers reserved for map items."""
         last = self._connection.scalar(select(func.max(tasks.c.n)).where(tasks.c.run == run))
         reserved = self._connection.scalar(select(func.max(maps.c.first + maps.c.size - 1)).where(maps.c.run == run))
         return max(last or 0, reserved or 0)
 
     def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemsRow | None:
+        """Return the chunk that contains the item with the given index."""
         query = select(items).where(items.c.run == ref.run, items.c.n == ref.n, items.c.first <= index)
         row = self._connection.execute(query.order_by(items.c.first.desc()).limit(1)).mappings().one_or_none()
         return None if row is None else MapItemsRow(**row)
 
     def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
+        """Return the index of the first item of each chunk."""
         return self._connection.scalars(select(items.c.first).where(items.c.run == ref.run, items.c.n == ref.n)).all()
 
     def list_item_results(self, map_row: MapRow) -> Sequence[tuple[int, TaskState, str | None]]:
+        """Return the task number, state and output of each item that has a task, in item order."""
         condition = tasks.c.n.between(map_row.first, map_row.first + map_row.created - 1)
         query = select(tasks.c.n, tasks.c.state, tasks.c.output).where(tasks.c.run == map_row.run, condition)
         return [
@@ -61,6 +66,10 @@ class SqlMapQueries:
         ]
 
     def get_progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
+        """Return each map's number of items and its item counts by state, keyed by the map's task number.
+
+        `only` restricts the result to the map with that task number.
+        """
         present = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
         condition = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
         group = (maps.c.n, maps.c.size, tasks.c.state)

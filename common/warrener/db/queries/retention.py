@@ -104,13 +104,18 @@ _INACTIVE_VALUES: Mapping[str, Mapping[str, Any]] = {
 """The values that keep a scheduler from acting on the rows of a finished run."""
 
 
-class SqlRetentionQueries:
-    """The SQL implementation of `RetentionQueries`."""
+class RetentionQueries:
+    """Queries that archive, delete and restore the rows of finished runs."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ArchiveRow]:
+        """Return about `limit` rows of a shard's runs that finished before the given time, earliest first.
+
+        Runs with pending commands are skipped. A run's own row and a copy of its definition come after all of its other
+        rows.
+        """
         finished = self._connection.execute(
             select(runs.c.id, runs.c.finished_at, runs.c.tasks)
             .where(runs.c.shard == shard, runs.c.finished_at.is_not(None), runs.c.finished_at < before)
@@ -138,6 +143,7 @@ class SqlRetentionQueries:
         ]
 
     def delete_rows(self, rows: Sequence[ArchiveRow], before: datetime) -> None:
+        """Delete these rows, except definitions and the rows of runs that have been retried in the meantime."""
         finished = self._lock_finished_runs({row.run for row in rows}, before)
         run_ids = [row.run for row in rows if row.table == runs.name and row.run in finished]
         self._update_occurrences(run_ids)
@@ -197,10 +203,12 @@ class SqlRetentionQueries:
             self._connection.execute(delete(run_outcomes).where(*older))
 
     def list_unused_definitions(self, limit: int) -> Sequence[str]:
+        """Return the digests of definitions that no run uses. This scans all runs, so call it infrequently."""
         query = select(workflows.c.digest).where(_IS_UNUSED_DEFINITION).order_by(workflows.c.digest).limit(limit)
         return self._connection.scalars(query).all()
 
     def delete_definitions(self, digests: Sequence[str]) -> int:
+        """Delete those of the definitions that are still unused, and return their number. This blocks new runs."""
         if self._connection.dialect.name == "postgresql":
             # A process that adds a run writes its definition first. The lock waits until all such transactions have
             # committed.
@@ -209,6 +217,14 @@ class SqlRetentionQueries:
         return self._connection.execute(delete(workflows).where(condition, _IS_UNUSED_DEFINITION), bound).rowcount
 
     def restore_run(self, run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime) -> bool:
+        """Insert the archived rows of a finished run, and return whether any of them were missing from the database.
+
+        The run's retention period restarts at `now`.
+
+        Raises:
+            InvalidRequestError: If the run cannot be restored, for example because the rows are incomplete or its
+                idempotency key now belongs to another run.
+        """
         by_table = _group_by_table(run, rows)
         (run_row,) = by_table[runs.name]
         self._validate_archived_run(run, run_row, by_table[tasks.name])
@@ -277,6 +293,7 @@ class SqlRetentionQueries:
         return sum(self._connection.execute(insert(table).on_conflict_do_nothing(), row).rowcount for row in rows)
 
     def purge_diagnostics(self, before: datetime, limit: int) -> int:
+        """Delete old stale reports, dead letters, alerts and notifications, and return their number."""
         deleted = 0
         for table in (stale_reports, dead_letters):
             # IDs increase over time, so checking the lowest ones is enough and no index on the timestamp is needed.

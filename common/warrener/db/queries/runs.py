@@ -137,8 +137,8 @@ _MAX_DEFINITION_BATCH_BYTES = 8 * 1024 * 1024
 """The maximum total size of the definitions loaded with one batch of accepted runs, not counting the last one."""
 
 
-class SqlRunQueries:
-    """The SQL implementation of `RunQueries`."""
+class RunQueries:
+    """Queries for runs and workflow definitions."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -148,10 +148,12 @@ class SqlRunQueries:
         return found
 
     def get_short_definitions(self, digests: Collection[str]) -> dict[str, str]:
+        """Return those of the definitions that are at most a few thousand characters long, by digest."""
         query, bound = _build_select_by_digests(self._connection.dialect.name)
         return {row[0]: row[1] for row in self._connection.execute(query, bound.bind((one,) for one in digests))}
 
     def get_by_keys(self, keys: Collection[RunKey]) -> dict[RunKey, RunRow]:
+        """Return the existing runs with these idempotency keys."""
         query, bound = _build_select_by_keys(self._connection.dialect.name)
         rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind(keys))]
         return {run.run_key: run for run in rows}
@@ -159,6 +161,10 @@ class SqlRunQueries:
     def list_accepted(
         self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[tuple[RunRow, str | None]]:
+        """Return runs whose tasks have not been created yet, oldest first, each with its definition.
+
+        A long definition is returned as `None`. The list is shorter than `limit` if the definitions are large in total.
+        """
         query = _build_select_accepted(
             self._connection.dialect.name, to_shard_tuple(shards), excludes=exclude is not None
         )
@@ -166,29 +172,38 @@ class SqlRunQueries:
         return [(_to_run_row(row), row.definition) for row in rows]
 
     def list_timers(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
+        """Return the earliest `not_before` times and the earliest expiry times up to `by`, each with its run ID."""
         rows = self._connection.execute(_build_select_timers(to_shard_tuple(shards)), {"by": by, "limit": limit})
         return sorted((moment, run) for moment, run in rows)
 
     def has_started(self, run: RunId) -> bool:
+        """Return whether an attempt of the run has started, or one of its function calls has been dispatched."""
         return bool(self._connection.scalar(_HAS_STARTED, {"run": run}))
 
     def count_accepted(self, maximum: int) -> int:
+        """Count the runs in all shards whose tasks have not been created yet, stopping at `maximum`."""
         some = select(runs.c.shard).where(IS_ACCEPTED).limit(maximum)  # Matches the index `runs_accepted`.
         return self._connection.scalar(select(func.count()).select_from(some.subquery())) or 0
 
     def list_by_concurrency_key(self, key: str, limit: int) -> Sequence[RunRow]:
+        """Return the admitted, blocked and undecided runs that have this `concurrency` key.
+
+        At most `limit` runs of each category are returned, oldest first. Blocked runs are sorted by priority first.
+        """
         bound = {"key": key, "limit": limit}
         return [
             _to_run_row(row) for query in _SELECT_BY_CONCURRENCY_KEY for row in self._connection.execute(query, bound)
         ]
 
     def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
+        """Return blocked runs that are restarting or have an origin, oldest first, starting after the run `after`."""
         query = select(*_COLUMNS).where(
             IS_QUEUED, build_shard_condition(runs.c.shard, to_shard_tuple(shards)), get_creation_key(after) < _CREATED
         )
         return self._select(query.order_by(_CREATED).limit(limit))
 
     def is_any_working(self, ids: Collection[RunId]) -> bool:
+        """Return whether any of these runs has a task that is in progress, or can start without a further event."""
         is_working = (
             tasks.c.state.in_(sorted({TaskState.READY, *IN_FLIGHT_STATES}))
             | ((tasks.c.state == TaskState.WAITING) & (tasks.c.unmet_needs == 0))
@@ -199,6 +214,7 @@ class SqlRunQueries:
         return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
 
     def count_unfinished_by_owner(self) -> dict[str, int]:
+        """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""
         query = select(runs.c.owner, func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))
         query = query.where(runs.c.waits_for.is_distinct_from("quota"))
         return {row[0]: row[1] for row in self._connection.execute(query.group_by(runs.c.owner))}
@@ -211,6 +227,7 @@ class SqlRunQueries:
         return {run.id: run for run in rows}
 
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
+        """Return whether each of these runs has finished. This costs a third as much as `load`."""
         bound = build_text_parameter(self._connection.dialect.name)
         # A finished run that is paused is being reopened.
         is_over = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
@@ -219,6 +236,7 @@ class SqlRunQueries:
         return {run: over for run, over in self._connection.execute(query, bound.bind((one,) for one in ids))}  # noqa: C416
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, str]:
+        """Return the site of each unfinished run in these shards that is pinned to one."""
         rows = self._connection.execute(
             select(runs.c.id, runs.c.site).where(
                 runs.c.shard.in_(sorted(shards)), runs.c.finished_at.is_(None), runs.c.site.is_not(None)
@@ -227,6 +245,7 @@ class SqlRunQueries:
         return {RunId(run): site for run, site in rows}
 
     def get_child(self, ref: TaskRef) -> RunRow | None:
+        """Return the latest child run that a task started."""
         condition = (runs.c.parent == ref.run, runs.c.parent_n == ref.n)
         row = self._connection.execute(
             select(*_COLUMNS).where(*condition).order_by(_CREATED.desc()).limit(1)
@@ -234,17 +253,20 @@ class SqlRunQueries:
         return None if row is None else _to_run_row(row)
 
     def list_active_children(self, run: RunId) -> Sequence[RunId]:
+        """Return the child runs of a run that are unfinished or have pending commands."""
         is_active = runs.c.finished_at.is_(None) | has_pending_command()
         return self._connection.scalars(
             select(runs.c.id).where(runs.c.parent == run, is_active).order_by(_CREATED)
         ).all()
 
     def list_paused(self, shards: Collection[int]) -> Sequence[RunId]:
+        """Return the IDs of the paused runs in these shards."""
         return self._connection.scalars(
             select(runs.c.id).where(runs.c.paused_at.is_not(None), runs.c.shard.in_(sorted(shards)))
         ).all()
 
     def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
+        """Return up to `limit` runs whose ID starts with the prefix, newest first."""
         return self._select(
             select(*_COLUMNS)
             .where(runs.c.id >= prefix.ljust(16, "0"), runs.c.id <= prefix.ljust(16, "z"))
@@ -253,16 +275,22 @@ class SqlRunQueries:
         )
 
     def get_latest_top_level(self) -> RunRow | None:
+        """Return the newest run that is not a child run, or `None` if there is none."""
         rows = self._select(select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(_CREATED.desc()).limit(1))
         return rows[0] if rows else None
 
     def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
+        """Return a run's note, followed by its tags."""
         rows = self._connection.execute(
             select(run_annotations).where(run_annotations.c.run == run).order_by(run_annotations.c.n)
         )
         return [AnnotationRow(*row) for row in rows]
 
     def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
+        """Scan a bounded number of runs, and return the matches and the `before` cursor for the next search.
+
+        Further matches may exist even if this search finds none.
+        """
         if not criteria.needs_search:
             rows = self.list(criteria)
             return rows, rows[-1].id if len(rows) == criteria.limit else None
@@ -392,13 +420,14 @@ def _build_select_by_keys(dialect: str) -> tuple[Select[Any], RowsParameter]:
     return select(*_COLUMNS).join(bound.table, named), bound
 
 
-class SqlCodePackageQueries:
-    """The SQL implementation of `CodePackageQueries`."""
+class CodePackageQueries:
+    """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def register(self, digest: str, key: str, now: datetime) -> None:
+        """Record that a client wants a package to be stored. An existing package keeps its key."""
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
         new = insert(packages).values(digest=digest, key=key, chunks="", offered_at=now)
         self._connection.execute(new.on_conflict_do_update(index_elements=["digest"], set_={"offered_at": now}))
@@ -409,6 +438,7 @@ class SqlCodePackageQueries:
         self._connection.execute(insert(package_chunks).on_conflict_do_nothing(), row)
 
     def list_chunks(self, package: str) -> Collection[str]:
+        """Return the digests of the chunks that have been uploaded."""
         return set(self._connection.scalars(select(package_chunks.c.digest).where(package_chunks.c.package == package)))
 
     def get_chunk(self, package: str, digest: str) -> bytes | None:
@@ -429,6 +459,11 @@ class SqlCodePackageQueries:
         return None if row is None else CodePackageRow(digest, row.key, row.chunks.split())
 
     def delete_unused(self, before: datetime) -> int:
+        """Delete one package that no definition uses and that was last offered before the given time.
+
+        Returns:
+            1 if a package was deleted, and 0 if there was none.
+        """
         unused = (packages.c.offered_at < before) & ~exists().where(workflows.c.package == packages.c.digest)
         digest = self._connection.scalar(select(packages.c.digest).where(unused).limit(1).with_for_update())
         if digest is None:

@@ -82,18 +82,20 @@ _SELECT_WAITING = (
 _SELECT_NEWEST_WAITING = _SELECT_WAITING.order_by(None).order_by(occurrences.c.logical_time.desc())
 
 
-class SqlOccurrenceQueries:
-    """The SQL implementation of `OccurrenceQueries`."""
+class OccurrenceQueries:
+    """Queries for the history of schedule occurrences."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[OccurrenceRow]:
+        """Return the oldest waiting occurrences, or the newest ones if `newest_first` is true."""
         return self._select_occurrences(
             _SELECT_NEWEST_WAITING if newest_first else _SELECT_WAITING, name=schedule, limit=limit
         )
 
     def list_history(self, schedule: str, before: datetime, limit: int) -> Sequence[OccurrenceRow]:
+        """Return the latest `limit` occurrences before a time, plus any others that share the last logical time."""
         query = select(occurrences).where(occurrences.c.schedule == schedule, occurrences.c.logical_time < before)
         query = query.order_by(occurrences.c.logical_time.desc(), occurrences.c.at.desc())
         page = self._select_occurrences(query.limit(limit))
@@ -104,6 +106,7 @@ class SqlOccurrenceQueries:
         )
 
     def list_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[OccurrenceRow]:
+        """Return the first occurrences with a logical time in `[start, end)`, except manually triggered ones."""
         conditions = occurrences.c.schedule == schedule, ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX)
         query = select(occurrences).where(
             *conditions, occurrences.c.logical_time >= start, occurrences.c.logical_time < end
@@ -113,6 +116,10 @@ class SqlOccurrenceQueries:
     def list_compacted_between(
         self, schedule: str, start: datetime, end: datetime, limit: int
     ) -> dict[datetime, OccurrenceState]:
+        """Return the first logical times of compacted occurrences in `[start, end)`, each as started or skipped.
+
+        Manually triggered occurrences are omitted, and so are times that were never due, such as holidays.
+        """
         at, found = compacted_occurrences.c, dict[datetime, OccurrenceState]()
         days = select(compacted_occurrences).where(
             at.schedule == schedule, at.day >= _truncate_to_day(start.astimezone(UTC)), at.day < end
@@ -130,6 +137,7 @@ class SqlOccurrenceQueries:
         return found
 
     def get_first_scheduled_time(self, schedule: str) -> datetime | None:
+        """Return the earliest logical time at which the schedule itself fired, including compacted history."""
         uncompacted = select(occurrences.c.logical_time).where(
             occurrences.c.schedule == schedule, occurrences.c.origin == SCHEDULE_ORIGIN
         )
@@ -139,6 +147,7 @@ class SqlOccurrenceQueries:
         return min(filter(None, map(self._connection.scalar, queries)), default=None)
 
     def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        """Return the given times for which the schedule or a backfill started a run, including compacted history."""
         bound = RowsParameter(self._connection.dialect.name, {"moment": BigInteger()})
         moments = select(bound.table.c.moment)
         conditions = (
@@ -162,6 +171,10 @@ class SqlOccurrenceQueries:
         return found
 
     def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        """Return the given times whose runs have all finished and whose last run failed or was cancelled.
+
+        Runs started by the schedule or by a backfill are considered until their occurrences are compacted.
+        """
         bound = RowsParameter(self._connection.dialect.name, {"moment": BigInteger()})
         conditions = (
             occurrences.c.schedule == schedule,
@@ -180,6 +193,7 @@ class SqlOccurrenceQueries:
     def list_times_with_runs(
         self, schedule: str, start: datetime, end: datetime, limit: int, *, newest_first: bool = False
     ) -> Sequence[datetime]:
+        """Return the first logical times in `[start, end)` that have a scheduled or backfilled run."""
         time = occurrences.c.logical_time
         conditions = (
             occurrences.c.schedule == schedule,
@@ -190,6 +204,7 @@ class SqlOccurrenceQueries:
         return self._connection.scalars(query.order_by(time.desc() if newest_first else time).limit(limit)).all()
 
     def count_backfill_states(self, backfill: BackfillRow) -> Mapping[str, int]:
+        """Count a backfill's runs by state, as far as the database still has records of them."""
         query = select(_RUN_STATE, func.count()).select_from(_OCCURRENCES_WITH_RUNS)
         conditions = (
             occurrences.c.schedule == backfill.deployed.schedule,
@@ -200,6 +215,7 @@ class SqlOccurrenceQueries:
         return {row[0]: row[1] for row in self._connection.execute(query.group_by(_RUN_STATE))}
 
     def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[CompactedDay]:
+        """Return the latest compacted days before the given time."""
         query = select(*(compacted_occurrences.c[name] for name in CompactedDay._fields)).order_by(
             compacted_occurrences.c.day.desc()
         )
@@ -209,6 +225,10 @@ class SqlOccurrenceQueries:
         return [CompactedDay(*row) for row in self._connection.execute(query)]
 
     def compact(self, before: datetime, limit: int) -> int:
+        """Compact the occurrences decided before the given time into daily rows, and return their number.
+
+        Only one process may call this method at a time.
+        """
         is_old = (occurrences.c.at < before) & (occurrences.c.state != OccurrenceState.WAITING)
         compacted = 0
         for oldest in self._select_occurrences(
@@ -276,8 +296,8 @@ _DEPLOYMENT_COLUMN_COUNT = len(DeploymentRow._fields)
 _SCHEDULE_COLUMNS, _BACKFILL_COLUMNS = ([field.name for field in fields(row)[1:]] for row in (ScheduleRow, BackfillRow))
 
 
-class SqlScheduleQueries:
-    """The SQL implementation of `ScheduleQueries`."""
+class ScheduleQueries:
+    """Queries for deployed workflows, their schedules and their backfills."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -285,6 +305,7 @@ class SqlScheduleQueries:
     def list_refreshes(
         self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[int, str]:
+        """Return the oldest schedule refreshes, as a mapping from refresh ID to schedule name."""
         query = _build_select_refreshes(to_shard_tuple(shards))
         if exclude_owners:
             query = query.where(schedules.c.name == schedule_refreshes.c.schedule, _is_not_owned_by(exclude_owners))
@@ -293,6 +314,7 @@ class SqlScheduleQueries:
     def list_due(
         self, shards: Collection[int], by: datetime, limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[str, datetime]:
+        """Return the due time of each schedule that is due up to `by`, earliest first."""
         query = _build_select_due(to_shard_tuple(shards))
         if exclude_owners:
             query = query.where(_is_not_owned_by(exclude_owners))
@@ -304,6 +326,7 @@ class SqlScheduleQueries:
         return {row.name: row for row in rows}
 
     def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
+        """Return a project's deployed workflows whose names sort after `after`, excluding removed ones."""
         conditions = (
             schedules.c.name.startswith(build_schedule_name(project, "")),
             schedules.c.name > build_schedule_name(project, after),
@@ -312,17 +335,25 @@ class SqlScheduleQueries:
         return _to_schedule_rows(self._connection.execute(query.order_by(schedules.c.name).limit(limit)))
 
     def list_versions(self, name: str, limit: int) -> Sequence[DeploymentRow]:
+        """Return the versions of a deployed workflow, newest first."""
         query = select(deployed).where(deployed.c.schedule == name).order_by(deployed.c.version.desc()).limit(limit)
         return [DeploymentRow(*row) for row in self._connection.execute(query)]
 
     def get_rule_at(self, name: str, moment: datetime) -> str | None:
+        """Return the schedule rule of the newest version whose logical times applied at the given time."""
         query = select(deployed.c.rule).where(deployed.c.schedule == name, deployed.c.since <= moment)
         return self._connection.scalars(query.order_by(deployed.c.version.desc()).limit(1)).first()
 
     def lock(self, name: str) -> None:
+        """Block other transactions from changing this schedule until this transaction commits."""
         self._connection.execute(select(schedules.c.name).where(schedules.c.name == name).with_for_update())
 
     def deploy(self, version: DeploymentRow, shard: int) -> None:
+        """Store a new version and make it the current one.
+
+        Raises:
+            StoreRejectedError: If a version with this number already exists.
+        """
         self.lock(version.schedule)
         self._connection.execute(insert(deployed), version._asdict())
         if version.version > 1:
@@ -332,12 +363,14 @@ class SqlScheduleQueries:
         self._connection.execute(insert(schedules), {"version": 1, **_get_values(row, _SCHEDULE_COLUMNS)})
 
     def set_paused(self, name: str, at: datetime | None, reason: str) -> None:
+        """Pause a schedule, or resume it if `at` is `None`."""
         self._update(name, paused_at=at, pause_reason=reason)
 
     def _update(self, name: str, **values: Any) -> None:
         self._connection.execute(update(schedules).where(schedules.c.name == name).values(**values))
 
     def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
+        """Return the unfinished runs, by schedule and origin. Manually triggered runs count as the schedule's own."""
         query, bound = _build_select_active_runs(self._connection.dialect.name)
         found: dict[tuple[str, str], list[RunId]] = {}
         rows = self._connection.execute(query, bound.bind(one.partition("/")[::2] for one in names))
@@ -346,6 +379,7 @@ class SqlScheduleQueries:
         return found
 
     def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
+        """Return the origin slots of these deployed workflows from one snapshot. A granted run can appear twice."""
         query, bound = _build_select_slots(self._connection.dialect.name)
         rows = self._connection.execute(query, bound.bind(one.partition("/")[::2] for one in names))
         found = [
@@ -355,10 +389,12 @@ class SqlScheduleQueries:
         return [slot for slot in found if slot.schedule in wanted]
 
     def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
+        """Return the unfinished backfills of these schedules, oldest first."""
         query, bound = _build_select_open_backfills(self._connection.dialect.name)
         return _to_backfill_rows(self._connection.execute(query, bound.bind((one,) for one in names)))
 
     def list_backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
+        """Return a schedule's backfills, with the unfinished ones first and otherwise newest first."""
         query = _select_backfills(backfills).where(backfills.c.schedule == name).limit(limit)
         order = backfills.c.finished_at.is_not(None), backfills.c.at.desc()
         return _to_backfill_rows(self._connection.execute(query.order_by(*order)))

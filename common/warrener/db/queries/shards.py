@@ -46,8 +46,8 @@ _RECORD_HEARTBEAT = (
 )
 
 
-class SqlShardQueries:
-    """The SQL implementation of `ShardQueries`.
+class ShardQueries:
+    """Queries that acquire, renew and release shard leases.
 
     Acquiring and renewing a lease are conditional on previously read values, so host clocks are never compared.
     """
@@ -59,6 +59,7 @@ class SqlShardQueries:
         return [ShardRow(*row) for row in self._connection.execute(_SELECT_SHARDS)]
 
     def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
+        """Acquire the shards that have not changed since the `seen` rows were read, and return their new epochs."""
         wanted = {row.shard: row for row in seen}
         self._connection.execute(
             select(shards.c.shard)
@@ -78,16 +79,19 @@ class SqlShardQueries:
         return acquired
 
     def renew(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
+        """Renew the leases of these shards and record the leader's time. Raise `FencedError` if one was lost."""
         self.fence(epochs)
         self._connection.execute(_RENEW_SHARDS, {"ours": sorted(epochs), "at": at})
 
     def release(self, epochs: Mapping[int, int]) -> None:
+        """Release these shards, so that another scheduler can acquire them immediately."""
         for shard, epoch in sorted(epochs.items()):
             self._connection.execute(
                 update(shards).where(shards.c.shard == shard, shards.c.epoch == epoch).values(leader=None)
             )
 
     def fence(self, epochs: Mapping[int, int]) -> None:
+        """Ensure that these epochs stay current until the commit. Raise `FencedError` if one is outdated."""
         rows = self._connection.execute(_FENCE, {"ours": sorted(epochs)})
         found = {row.shard: row.epoch for row in rows}
         lost = sorted(shard for shard, epoch in epochs.items() if found.get(shard) != epoch)
@@ -95,8 +99,8 @@ class SqlShardQueries:
             raise FencedError(f"another scheduler has taken over shards {', '.join(map(str, lost))}")
 
 
-class SqlSchedulerQueries:
-    """The SQL implementation of `SchedulerQueries`.
+class SchedulerQueries:
+    """Queries for the running schedulers, among which the shards are distributed.
 
     As with shards, a `heartbeat` counter that stops increasing marks a dead scheduler, so host clocks are never
     compared.
@@ -110,10 +114,12 @@ class SqlSchedulerQueries:
         return [SchedulerRow(row.name, row.instance_id, row.heartbeat) for row in rows]
 
     def record_heartbeat(self, name: str, instance_id: str) -> None:
+        """Register a scheduler, or increment its `heartbeat` if it is already registered."""
         if not self._connection.execute(_RECORD_HEARTBEAT, {"scheduler": name, "instance_id": instance_id}).rowcount:
             self._connection.execute(insert(schedulers), {"name": name, "instance_id": instance_id, "heartbeat": 1})
 
     def delete_stale(self, seen: Iterable[SchedulerRow]) -> None:
+        """Delete the schedulers whose `heartbeat` has not changed since the `seen` rows were read."""
         for row in sorted(seen, key=lambda row: row.name):
             self._connection.execute(
                 delete(schedulers).where(

@@ -15,23 +15,27 @@ from warrener.db.tables import suspensions
 _SELECT_ALL = select(suspensions).order_by(suspensions.c.scope, suspensions.c.name)
 
 
-class SqlSuspensionQueries:
-    """The SQL implementation of `SuspensionQueries`."""
+class SuspensionQueries:
+    """Queries for the `suspensions` table."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def list_all(self) -> Sequence[SuspensionRow]:
+        """Return all suspensions, including those that have ended, sorted by scope and name."""
         return [SuspensionRow(**row) for row in self._connection.execute(_SELECT_ALL).mappings()]
 
     def load(self, now: datetime) -> Suspensions:
+        """Return the suspensions that are active or planned at this time."""
         rows = self.list_all()
         return Suspensions((row for row in rows if row.is_active(now)), (row for row in rows if row.is_planned(now)))
 
     def set(self, row: SuspensionRow) -> None:
+        """Store a suspension, replacing any earlier one with the same scope and name."""
         self.delete(row.scope, row.name)
         self._connection.execute(insert(suspensions), asdict(row))
 
     def delete(self, scope: str, name: str) -> bool:
+        """Delete a suspension, and return whether it existed."""
         statement = delete(suspensions).where(suspensions.c.scope == scope, suspensions.c.name == name)
         return bool(self._connection.execute(statement).rowcount)

@@ -119,8 +119,15 @@ Long ones that were set with a correct clock are left unchanged.
 """
 
 
-class SqlTaskQueries:
-    """The SQL implementation of `TaskQueries`."""
+class TaskQueries:
+    """Queries for tasks and their dependencies.
+
+    A row that cannot be parsed, for example because of an unknown state, is omitted from the result and recorded in
+    `unreadable` with its error.
+
+    A map item is replaced when its map gets a new list. Its row remains, but counts, pages, collapsed lists and lookups
+    by name omit it.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -133,6 +140,7 @@ class SqlTaskQueries:
         return {row.ref: row for row in self._parse_rows(self._connection.execute(query, bound.bind(refs)))}
 
     def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
+        """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
         return self._parse_rows(
             self._connection.execute(
                 _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED) if collapse_maps else _SELECT_BY_RUN, {"run": run}
@@ -140,12 +148,17 @@ class SqlTaskQueries:
         )
 
     def get_output_length(self, run: RunId, numbers: range | None = None) -> int:
+        """Return the total length in characters of the outputs of a run's tasks, or of those in `numbers`."""
         query = select(func.sum(func.length(tasks.c.output))).where(_build_run_condition(run, numbers))
         if numbers is None:
             query = query.where(~IS_REPLACED)
         return int(self._connection.scalar(query) or 0)
 
     def list_for_display(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        """Return the tasks of a run that are most relevant to a user: failed tasks first, then running ones.
+
+        Map items are included only if they failed.
+        """
         rank = case(
             {state.value: n for n, state in enumerate(_DISPLAY_ORDER)}, value=tasks.c.state, else_=len(TaskState)
         )
@@ -153,11 +166,17 @@ class SqlTaskQueries:
         return self._select(query.order_by(rank, tasks.c.n).limit(limit))
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
+        """Return the number of a run's tasks in each state."""
         query = select(tasks.c.state, func.count()).where(tasks.c.run == run, ~IS_REPLACED).group_by(tasks.c.state)
         # dict() of rows is untyped
         return {state: number for state, number in self._connection.execute(query)}  # noqa: C416
 
     def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
+        """Return a run's task counts by group, with the groups in the order of their first tasks.
+
+        A group's list may have several entries for the same state. The group `""` contains all tasks, and the items of
+        a map form a group with the map's name.
+        """
         group_columns = (tasks.c.parent, tasks.c.groups, tasks.c.state)
         query = select(*group_columns, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
         query = query.where(tasks.c.run == run, ~IS_REPLACED).group_by(*group_columns).order_by(func.min(tasks.c.n))
@@ -170,6 +189,7 @@ class SqlTaskQueries:
         return found
 
     def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
+        """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
         query = (
             select(*_LIST_COLUMNS).where(tasks.c.run == run, ~IS_REPLACED).order_by(tasks.c.n).limit(criteria.limit + 1)
         )
@@ -213,6 +233,7 @@ class SqlTaskQueries:
         return ChangeCursor(number or 0, " ".join(map(str, (run, *era))))
 
     def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+        """Return a run's tasks that are neither finished nor being cancelled, optionally only those in `numbers`."""
         return self._select(
             _select_small_columns()
             .where(_build_run_condition(run, numbers), tasks.c.state.in_(_OPEN_STATES))
@@ -220,6 +241,7 @@ class SqlTaskQueries:
         )
 
     def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        """Return a run's first tasks that are neither waiting nor finished."""
         query = _select_small_columns().where(tasks.c.run == run, tasks.c.state.in_(_STARTED_STATES))
         return self._select(query.order_by(tasks.c.n).limit(limit))
 
@@ -229,6 +251,10 @@ class SqlTaskQueries:
     def list_held(
         self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
     ) -> Sequence[TaskRow]:
+        """Return a run's tasks that are waiting only for a pause to end or for capacity in their groups.
+
+        Tasks that belong to one of the `full_groups` may be omitted.
+        """
         is_held = and_(
             _build_run_condition(run, numbers),
             tasks.c.state == TaskState.WAITING,
@@ -242,13 +268,16 @@ class SqlTaskQueries:
         return self._parse_rows(self._connection.execute(query.where(~is_full), bound))
 
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
+        """Return a map's items that are neither finished nor being cancelled."""
         conditions = (tasks.c.run == ref.run, tasks.c.parent == ref.n)
         return self._select(_select_small_columns().where(*conditions, tasks.c.state.in_(_OPEN_STATES)).limit(limit))
 
     def list_numbers(self, run: RunId) -> Collection[int]:
+        """Return the numbers of all stored tasks of a run."""
         return frozenset(self._connection.scalars(select(tasks.c.n).where(tasks.c.run == run)))
 
     def filter_runs_with_success(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
+        """Return those of the runs in which a task of one of these kinds has succeeded."""
         if not runs:
             return set()
         bound = build_text_parameter(self._connection.dialect.name)
@@ -257,35 +286,42 @@ class SqlTaskQueries:
         return set(self._connection.scalars(done, bound.bind((run,) for run in runs)))
 
     def list_run_scheduling_keys(self, run: RunId) -> set[SchedulingKey]:
+        """Return the scheduling keys of all tasks of a run."""
         query = select(tasks.c.scheduling_key).where(tasks.c.run == run).distinct()
         return set(map(decode_scheduling_key, self._connection.scalars(query)))
 
     def find_affinity_worker(self, run: RunId) -> WorkerName | None:
+        """Return the worker of a succeeded task in the run that has a `together` rule without `with`, if any."""
         done = tasks.c.run == run, tasks.c.state == TaskState.SUCCEEDED, tasks.c.worker.is_not(None)
         query = select(tasks.c.worker, tasks.c.policy).where(*done).group_by(tasks.c.worker, tasks.c.policy)
         rows = self._connection.execute(query.order_by(func.min(tasks.c.n))).all()
         return next((worker for worker, policy in rows if parse_policy(policy).sets_affinity), None)
 
     def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
+        """Return the task number for each of these names that exists in the run."""
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
         if any("[" in name for name in names):  # Only map items can be replaced, and ticks look up other tasks.
             query = query.where(~IS_REPLACED)
         return {name: n for name, n in self._connection.execute(query)}  # noqa: C416 - dict() of rows is untyped
 
     def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
+        """Return `(upstream, n, condition)` for each dependency in a run."""
         query = select(needs.c.upstream, needs.c.n, needs.c.condition).where(needs.c.run == run)
         return [(upstream, n, condition) for upstream, n, condition in self._connection.execute(query)]
 
     def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
+        """Return `(upstream, condition)` for each dependency of a task."""
         query = select(needs.c.upstream, needs.c.condition).where(needs.c.run == ref.run, needs.c.n == ref.n)
         return [(upstream, condition) for upstream, condition in self._connection.execute(query)]
 
     def list_upstream_names(self, ref: TaskRef) -> Sequence[str]:
+        """Return the names of a task's dependencies, sorted by task number."""
         needed = select(needs.c.upstream).where(needs.c.run == ref.run, needs.c.n == ref.n)
         query = select(tasks.c.name).where(tasks.c.run == ref.run, tasks.c.n.in_(needed)).order_by(tasks.c.n)
         return self._connection.scalars(query).all()
 
     def list_successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
+        """Return `(upstream number, condition, downstream task)` for every dependency on one of these tasks."""
         if not refs:
             return []
         query, bound = _build_select_successors(self._connection.dialect.name)
@@ -294,6 +330,7 @@ class SqlTaskQueries:
         return [(row[0], row[1], tasks_of[ref]) for row in rows if (ref := TaskRef(row.run, row.n)) in tasks_of]
 
     def get_results(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[TaskState, str | None]]:
+        """Return the state and the output of each of these tasks."""
         if not refs:
             return {}
         query, bound = _build_select_by_refs(self._connection.dialect.name, ("run", "n", "state", "output"))
@@ -304,6 +341,7 @@ class SqlTaskQueries:
         return self._select(_select_small_columns().where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards))))
 
     def list_ready(self, shards: Collection[int], key: SchedulingKey, limit: int) -> Sequence[TaskRow]:
+        """Return the first tasks of a ready queue, in dispatch order."""
         if not shards:
             return []
         query = ready_queues.build_select_first_ready(
@@ -312,6 +350,13 @@ class SqlTaskQueries:
         return self._parse_rows(self._connection.execute(query, {"key": encode_scheduling_key(key), "limit": limit}))
 
     def list_ahead_of(self, row: TaskRow, keys: Collection[SchedulingKey], limit: int) -> Sequence[tuple[RunId, str]]:
+        """Return the run ID and name of each ready task that is ahead of the given task, in dispatch order.
+
+        Args:
+            row: A ready task.
+            keys: The keys of the ready queues to search, in all shards.
+            limit: The maximum number of tasks. If there are more, an arbitrary subset is returned.
+        """
         columns = {**tasks.c, "run_creation_key": build_creation_key(tasks.c.run).label("run_creation_key")}
         sort_columns = [columns[name] for name in TaskSortKey._fields]
         is_before = tuple_(*sort_columns) < tuple(row.sort_key)
@@ -324,6 +369,7 @@ class SqlTaskQueries:
         return [(run, name) for run, name in self._connection.execute(query, bound)]
 
     def list_by_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
+        """Return the in-flight tasks on these workers, without their specs."""
         condition, bound = build_in_texts_condition(self._connection, tasks.c.worker, workers)
         return self._parse_rows(self._connection.execute(select(*_LIST_COLUMNS).where(IS_IN_FLIGHT, condition), bound))
 
@@ -334,6 +380,11 @@ class SqlTaskQueries:
         return list(map(decode_scheduling_key, self._connection.scalars(query)))
 
     def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[SchedulingKey]:
+        """Promote ready tasks that have waited long enough by one level, and return their ready queues.
+
+        The most overdue tasks are promoted first. The update is executed immediately and needs no epoch check, because
+        the level depends only on the row's age and not on which process writes it.
+        """
         if not shards:
             return set()
         statement = ready_queues.build_age_priorities(self._connection.dialect.name, to_shard_tuple(shards))
@@ -343,12 +394,17 @@ class SqlTaskQueries:
     def list_due(
         self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[TaskRow]:
+        """Return the tasks whose `due_at` has passed, earliest first."""
         query = _build_select_due(to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(tasks.c.owner.not_in(exclude.owners), tasks.c.workflow.not_in(exclude.workflows))
         return self._parse_rows(self._connection.execute(query, {"now": now, "limit": limit}))
 
     def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
+        """Correct the due times written by a leader whose clock was ahead, and return the number of changed tasks.
+
+        Without this correction, start timeouts and retry delays would expire late.
+        """
         bound = {"shards": sorted(shards), "now": to_microseconds(now), "ahead": skew // skew.resolution}
         return sum(
             self._connection.execute(statement, bound).rowcount
@@ -362,6 +418,7 @@ class SqlTaskQueries:
         return [AttemptRow(**row) for row in rows.mappings()]
 
     def list_usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
+        """Return the recorded usage and progress of these tasks' attempts, sorted by run, task and attempt."""
         if not refs:
             return []
         bound = _build_task_refs_parameter(self._connection.dialect.name)
@@ -460,18 +517,23 @@ def _build_task_refs_parameter(dialect: str) -> RowsParameter:
     return RowsParameter(dialect, {"run": Text(), "n": Integer()})
 
 
-class SqlRunTimeQueries:
-    """The SQL implementation of `RunTimeQueries`."""
+class RunTimeQueries:
+    """Queries for the average run times of tasks.
+
+    The averages only affect the order in which tasks start, so concurrent writers may simply overwrite each other.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def get_means(self, workflow: str, limit: int) -> dict[str, float]:
+        """Return the average run times of a workflow's tasks in seconds, by name, for the `limit` latest entries."""
         query = select(run_times.c.task, run_times.c.mean_s).where(run_times.c.workflow == workflow)
         rows = self._connection.execute(query.order_by(run_times.c.at.desc()).limit(limit))
         return {task: mean_s for task, mean_s in rows}  # noqa: C416 - dict() of rows is untyped
 
     def get_means_by_workflow(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
+        """Return the average run times for several workflows, or nothing if there are more than `limit` in total."""
         condition, bound = build_in_texts_condition(self._connection, run_times.c.workflow, workflows)
         query = select(run_times.c.workflow, run_times.c.task, run_times.c.mean_s).where(condition)
         rows = self._connection.execute(query.limit(limit + 1), bound).all()
@@ -481,6 +543,7 @@ class SqlRunTimeQueries:
         return found if len(rows) <= limit else {}
 
     def save(self, rows: Sequence[RunTimeRow]) -> None:
+        """Insert or replace average run times. Each task may appear at most once in `rows`."""
         if not rows:
             return
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
@@ -498,6 +561,7 @@ class SqlRunTimeQueries:
         )
 
     def purge(self, before: datetime, limit: int) -> int:
+        """Delete up to `limit` run times that are older than `before`, and return their number."""
         key = (run_times.c.workflow, run_times.c.task)
         old = select(*key).where(run_times.c.at < before).limit(limit)
         return self._connection.execute(delete(run_times).where(tuple_(*key).in_(old))).rowcount

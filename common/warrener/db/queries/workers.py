@@ -22,13 +22,14 @@ log = structlog.get_logger(__name__)
 _JSON_COLUMNS = ("apps", "dedicated", "standby_hosts", "cached")
 
 
-class SqlWorkerQueries:
-    """The SQL implementation of `WorkerQueries`."""
+class WorkerQueries:
+    """Queries for the `workers` table."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def list_recent(self, now: datetime) -> list[WorkerRow]:
+        """Return the workers that sent a heartbeat within `WORKER_RETENTION`, sorted by kind and name."""
         found = []
         for row in self._connection.execute(select(workers).where(_is_recent(now))):
             try:
@@ -38,6 +39,7 @@ class SqlWorkerQueries:
         return sorted(found, key=lambda worker: (worker.kind, worker.name))
 
     def save(self, rows: Sequence[WorkerRow]) -> None:
+        """Store these workers, replacing any earlier rows with the same names."""
         if rows:
             names = (row.name for row in rows)
             is_replaced, parameters = build_in_texts_condition(self._connection, workers.c.name, names)
@@ -45,6 +47,7 @@ class SqlWorkerQueries:
             self._connection.execute(insert(workers), [_encode(row) for row in rows])
 
     def purge(self, now: datetime, max_rows: int) -> None:
+        """Delete the workers that are no longer listed, and the longest-silent ones beyond `max_rows`."""
         kept = select(workers.c.name).where(_is_recent(now)).order_by(workers.c.last_heartbeat_at.desc())
         self._connection.execute(delete(workers).where(workers.c.name.not_in(kept.limit(max_rows))))
 

@@ -1,4 +1,4 @@
-"""The row types and query interfaces of the database, with one module per group of tables.
+"""The row types of the database, with one module per group of tables.
 
-`warrener.db.queries` implements the interfaces.
+These modules never import SQLAlchemy, because the CLI and the workers load some of them.
 """

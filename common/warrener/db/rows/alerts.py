@@ -1,4 +1,4 @@
-"""Row types and query interfaces for alerts, notifications, email addresses and overdue work.
+"""Row types for alerts, notifications, email addresses and overdue work.
 
 A notification is one email to one address, or one call of one webhook. It reports a single alert or a group of alerts.
 Several alert processors may run at the same time. They take turns processing alerts (see `NotificationQueries.lock`),
@@ -7,10 +7,9 @@ and the first one that claims a notification sends it.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Protocol
 
 from warrener.scheduling.alerts import Alert, Severity
 from warrener.scheduling.task_policy import TaskPolicy
@@ -89,82 +88,6 @@ class ProcessedAlerts:
     resolved: list[tuple[int, datetime, str]] = field(default_factory=list)
 
 
-class AlertQueries(Protocol):
-    """Queries for alerts and incidents."""
-
-    def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
-        """Store an alert that arrived in a message. A repeated message ID is ignored."""
-        ...
-
-    def list(self, criteria: AlertFilter) -> Sequence[AlertRow]: ...
-    def load(self, ids: Collection[int]) -> Sequence[AlertRow]:
-        """Return the alerts with these IDs, oldest first."""
-        ...
-
-    def ack(self, alert_id: int, by: str, note: str, at: datetime) -> None: ...
-    def list_unprocessed(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
-        """Return unprocessed alerts, oldest first. `only` restricts the result to the alert with that ID."""
-        ...
-
-    def list_unprocessed_ids(self, limit: int) -> Sequence[int]:
-        """Return the IDs of unprocessed alerts, oldest first."""
-        ...
-
-    def mark_unreadable(self, alert_id: int, now: datetime) -> None:
-        """Mark an unreadable alert as processed and resolved, and free its incident key for another alert."""
-        ...
-
-    def get_latest(self, incidents: Collection[str]) -> dict[str, AlertRow]:
-        """Return the latest processed alert for each of these incident keys."""
-        ...
-
-    def list_unresolved(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
-        """Return the unresolved incidents of one kind that have an ID above `after`, oldest first."""
-        ...
-
-    def save_processed(self, processed: ProcessedAlerts, now: datetime) -> None:
-        """Save the result of processing alerts.
-
-        Raises:
-            FencedError: If another alert processor has already processed one of them.
-        """
-        ...
-
-
-class NotificationQueries(Protocol):
-    """Queries for notifications."""
-
-    def lock(self) -> None:
-        """Block other alert processors until this transaction commits."""
-        ...
-
-    def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
-        """Return the latest notification for each pair of destination and group."""
-        ...
-
-    def list_by_group(self, group: str) -> Sequence[NotificationRow]: ...
-    def add(self, notifications: Iterable[NotificationRow]) -> None: ...
-    def update_content(self, notification: NotificationRow) -> None:
-        """Update the content of a notification, or raise `FencedError` if it has been sealed in the meantime."""
-        ...
-
-    def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
-        """Return the notifications that are due for sending, whether or not they are claimed."""
-        ...
-
-    def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
-        """Claim and seal a notification, or return `None` if it has changed since `seen` was read."""
-        ...
-
-    def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
-        """Record the final outcome of a claimed notification."""
-        ...
-
-    def reschedule(self, claimed: NotificationRow, next_try_at: datetime, outcome: str, *, sealed: bool) -> None:
-        """Release a claimed notification and schedule its next delivery attempt."""
-        ...
-
-
 CONFIRMATION_GROUP_PREFIX = "code:"
 """The group of a notification with an email confirmation code is this prefix followed by the owner's name."""
 
@@ -178,16 +101,6 @@ class EmailAddressRow:
     pending_address: str | None
     code_digest: str | None
     set_at: datetime
-
-
-class EmailAddressQueries(Protocol):
-    """Queries for owners' email addresses. Writers must call `NotificationQueries.lock` first."""
-
-    def get_by_owners(self, owners: Collection[str]) -> dict[str, EmailAddressRow]: ...
-    def list_page(self, after: str, limit: int) -> Sequence[EmailAddressRow]: ...
-    def find_by_code(self, digest: str) -> EmailAddressRow | None: ...
-    def put(self, row: EmailAddressRow) -> None: ...
-    def remove(self, owner: str) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,36 +141,3 @@ class UnfinishedTask:
     deadline_at: datetime
     started_at: datetime | None
     needs: list[int]
-
-
-class OverdueQueries(Protocol):
-    """Queries for tasks and runs that are taking longer than they should."""
-
-    def list_overdue_tasks(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[OverdueTask]:
-        """Return unfinished tasks whose deadline has passed, earliest deadline first.
-
-        `after` is the `(deadline_at, run, n)` of the last task on the previous page.
-        """
-        ...
-
-    def get_unfinished_tasks(self, run: str) -> dict[int, UnfinishedTask]:
-        """Return the unfinished tasks of a run, by task number."""
-        ...
-
-    def list_unfinished_runs(
-        self, after: tuple[datetime, str], before: datetime, limit: int
-    ) -> Sequence[UnfinishedRun]:
-        """Return unfinished runs that were accepted up to `before`, oldest first.
-
-        `after` is the `(accepted_at, run)` of the last run on the previous page. The page is shorter than `limit` if
-        the runs have many tasks.
-        """
-        ...
-
-    def get_unfinished_runs(self, ids: Collection[str]) -> dict[str, UnfinishedRun]:
-        """Return those of the given runs that are unfinished, by ID."""
-        ...
-
-    def count_ready(self, maximum: int) -> int:
-        """Count the ready tasks in all shards, stopping at `maximum`."""
-        ...

@@ -1,14 +1,13 @@
-"""Row types and queries for run commands, such as cancel, pause and change, and for their audit entries."""
+"""Row types for run commands, such as cancel, pause and change, and for their audit entries."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Literal, NamedTuple, Protocol
+from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId
-from warrener.db.rows.runs import RunExclusion, RunRow
+from warrener.db.rows.runs import RunRow
 
 CommandAction = Literal[
     "cancel", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
@@ -76,25 +75,3 @@ class AuditEntry:
     detail: str | None = None
     problem: str | None = None
     """The reason why the command had no effect, or `None` if it was executed."""
-
-
-class CommandQueries(Protocol):
-    """Queries for pending run commands and for the audit entries of executed ones."""
-
-    def list_pending(
-        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
-    ) -> Sequence[RunCommand]:
-        """Return the commands for these shards that are not deferred, oldest first."""
-        ...
-
-    def list_by_run(self, run: RunId) -> Sequence[RunCommand]:
-        """Return the pending commands for one run, oldest first."""
-        ...
-
-    def find_by_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[RunCommand], Sequence[AuditEntry]]:
-        """Return the pending commands and the audit entries of these runs that carry the given ticket."""
-        ...
-
-    def list_audit_entries(self, run: RunId) -> Sequence[AuditEntry]:
-        """Return the audit entries of a run, oldest first."""
-        ...

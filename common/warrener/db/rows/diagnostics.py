@@ -1,14 +1,12 @@
-"""Row types and queries for attempt logs, stale reports, dead letters, and the schedulers' inbox and outbox."""
+"""Row types for attempt logs, stale reports, dead letters, and the schedulers' inbox and outbox."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Protocol
 
-from warrener.broker.base import Message
-from warrener.core.ids import DEFAULT_PROJECT, RunId, TaskRef
+from warrener.core.ids import DEFAULT_PROJECT, RunId
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,35 +52,3 @@ class DeadLetterRow:
     headers: Mapping[str, str]
     at: datetime
     project: str = DEFAULT_PROJECT
-
-
-class DiagnosticQueries(Protocol):
-    """Queries for logs, stale reports and dead letters."""
-
-    def list_log_chunks(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
-        """Return the chunks that extend beyond the offset `start`, in order. Chunks may overlap."""
-        ...
-
-    def list_stale_reports(self, ref: TaskRef) -> Sequence[StaleReportRow]: ...
-    def list_dead_letters(self, limit: int) -> Sequence[DeadLetterRow]: ...
-    def get_dead_letter(self, dead_letter_id: int) -> DeadLetterRow | None: ...
-    def delete_dead_letter(self, dead_letter_id: int) -> None: ...
-    def trim_dead_letters(self, max_count: int, max_bytes: int) -> int:
-        """Delete the oldest dead letters until both limits are met, and return the number deleted.
-
-        The deletion is executed immediately, not as part of a `ChangeSet`.
-        """
-        ...
-
-
-class MessageQueries(Protocol):
-    """Queries for the inbox of handled message IDs and the outbox of unsent messages."""
-
-    def filter_handled(self, message_ids: Sequence[str]) -> set[str]:
-        """Return those of the message IDs that are in the inbox, which means that they were already handled."""
-        ...
-
-    def list_unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]: ...
-    def purge_inbox(self, before: datetime, limit: int) -> int:
-        """Delete up to `limit` inbox rows that are older than `before`, and return their number."""
-        ...

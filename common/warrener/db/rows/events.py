@@ -1,4 +1,4 @@
-"""Row types and queries for the event processor.
+"""Row types for the event processor.
 
 Its tables hold the journal, datasets, consumers, waits, the result cache, circuit breakers and subscriptions. They are
 written only under one lock, `EventQueries.lock`. Journal offsets are therefore committed in order, and a wait cannot
@@ -9,17 +9,11 @@ The fields of each row class are the columns of its table, and the leading field
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple
 
 from warrener.core.ids import RunId, get_creation_key
-from warrener.db.rows.runs import RunExclusion
-from warrener.scheduling.circuits import Circuit
-from warrener.scheduling.ordering import Urgency
-
-R = TypeVar("R")
 
 EVENT_PROCESSOR_SHARD = 0
 """The leader of this shard runs the event processor."""
@@ -334,119 +328,3 @@ class TimedRun(NamedTuple):
     def get_sort_key(self) -> tuple[datetime, str]:
         """Return a key that sorts runs by time, and runs with the same time from oldest to newest."""
         return self.time, get_creation_key(self.run)
-
-
-class KeyedTable(Protocol[R]):
-    """Generic access to the rows of one table.
-
-    A key of several columns is a tuple. Each keyword argument in `equal` requires a column to have the given value.
-    """
-
-    def get_one(self, key: Any) -> R | None: ...
-    def get(self, keys: Iterable[Any]) -> dict[Any, R]: ...
-    def list_where_in(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
-        """Return the rows whose `column` holds one of the given values."""
-        ...
-
-    def find(self, limit: int, /, *, after: Any = None, backwards: bool = False, **equal: Any) -> list[R]:
-        """Return up to `limit` matching rows in key order, starting past the value `after` in the last key column."""
-        ...
-
-    def list_due(
-        self, by: datetime, limit: int, exclude: tuple[str, Sequence[Any]] | None = None, /, **equal: Any
-    ) -> list[R]:
-        """Return the rows whose `due_at` is not later than `by`, earliest first.
-
-        `exclude` is a column name and the values for which rows are skipped.
-        """
-        ...
-
-    def count(self, maximum: int, /, *, after: Any = None, **equal: Any) -> int: ...
-    def put(self, *rows: R, keep_existing: bool = False) -> None:
-        """Insert the rows, replacing those with the same keys unless `keep_existing` is true."""
-        ...
-
-    def delete(self, keys: Iterable[Any]) -> None: ...
-    def delete_where(self, **equal: Any) -> None: ...
-
-
-class EventQueries(Protocol):
-    """The event processor's tables, and the queries that need more than a lookup by key."""
-
-    inbox_items: KeyedTable[InboxItemRow]
-    wakeups: KeyedTable[WakeupRow]
-    entries: KeyedTable[JournalEntryRow]
-    datasets: KeyedTable[DatasetRow]
-    versions: KeyedTable[DatasetVersionRow]
-    reads: KeyedTable[DatasetReadRow]
-    links: KeyedTable[TopicLinkRow]
-    consumers: KeyedTable[ConsumerRow]
-    deliveries: KeyedTable[DeliveryRow]
-    pending_batches: KeyedTable[PendingBatchRow]
-    waits: KeyedTable[WaitRow]
-    interests: KeyedTable[WaitInterestRow]
-    inherited_urgencies: KeyedTable[InheritedUrgencyRow]
-    results: KeyedTable[CacheEntryRow]
-    cache_stats: KeyedTable[CacheStatsRow]
-    circuits: KeyedTable[Circuit]
-    subscriptions: KeyedTable[SubscriptionRow]
-
-    def lock(self) -> int:
-        """Block other writers until this transaction commits, and return the last journal offset."""
-        ...
-
-    def set_offset(self, offset: int) -> None: ...
-    def get_last_offset(self) -> int: ...
-    def get_next_due_times(self) -> dict[str, datetime]:
-        """Return the time at which each table next needs processing, by table name. Inbox items are due immediately."""
-        ...
-
-    def list_inbox_items(self, limit: int) -> tuple[Sequence[InboxItemRow], bool]:
-        """Return the oldest inbox items, and whether the list is complete. Large items make the page shorter."""
-        ...
-
-    def list_wakeups(
-        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
-    ) -> Sequence[WakeupRow]: ...
-    def list_entries(
-        self, topic: str, after: int, limit: int, key: str | None = None
-    ) -> tuple[Sequence[JournalEntryRow], bool]:
-        """Return a topic's entries after an offset, and whether the list is complete.
-
-        Large entries make the page shorter.
-        """
-        ...
-
-    def get_offset_before(self, topic: str, moment: datetime) -> int:
-        """Return the offset of a topic's last entry before the given time, or 0 if there is none."""
-        ...
-
-    def get_latest_versions(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], DatasetVersionRow]:
-        """Return the newest version for each pair of topic and partition."""
-        ...
-
-    def wake_waits(self, updates: Collection[tuple[str, str]], now: datetime) -> None:
-        """Mark the waits that are interested in these topics and keys as due. `ANY_KEY` matches all keys of a topic."""
-        ...
-
-    def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
-        """Return the highest urgency of the waits for each recipient, including the urgency that their runs inherit."""
-        ...
-
-    def list_runs_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[TimedRun]:
-        """Return a workflow's latest top-level runs from `start` up to but not including `end`.
-
-        This method, `list_runs_by_id` and `list_latest_runs` also find the recorded outcomes of deleted runs.
-        """
-        ...
-
-    def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[TimedRun]: ...
-    def list_latest_runs(
-        self, schedule: str, before: datetime, states: Collection[str], limit: int
-    ) -> Sequence[TimedRun]:
-        """Return a workflow's latest runs in the given states. `failed` also matches runs that are being retried."""
-        ...
-
-    def get_purged_until(self, schedule: str) -> datetime | None:
-        """Return the time up to which a workflow's run outcomes have been deleted, or `None` if none have been."""
-        ...

@@ -1,16 +1,16 @@
-"""Row types and queries for concurrency and rate limits, their allocation to schedulers, and fair-share usage."""
+"""Row types for concurrency and rate limits, their allocation to schedulers, and fair-share usage."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.core.task_queues import TaskQueue
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitAllocation, StartRate, get_limit_maximum, parse_limit_uses
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, StartRate, get_limit_maximum, parse_limit_uses
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 
@@ -82,84 +82,6 @@ class LimitHolder(NamedTuple):
     run: RunId
     task: str
     since: datetime | None
-
-
-class LimitQueries(Protocol):
-    """Queries for the installation's limits."""
-
-    def list_all(self) -> Sequence[LimitRow]:
-        """Return all limits, sorted by name."""
-        ...
-
-    def set(self, limit: LimitRow) -> None:
-        """Store a limit, replacing any earlier one with the same name."""
-        ...
-
-    def remove(self, name: str) -> bool:
-        """Delete a limit, and return whether it existed."""
-        ...
-
-    def count_limited_tasks(self) -> Sequence[LimitedTaskCount]:
-        """Count the in-flight and the ready tasks that are subject to limits, by ready queue."""
-        ...
-
-    def list_tasks(self, keys: Collection[SchedulingKey], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
-        """Return the first in-flight tasks, or the first ready tasks, that belong to these ready queues."""
-        ...
-
-    def count_in_flight(self, shards: Collection[int]) -> Sequence[LimitedTaskCount]:
-        """Count the in-flight tasks of these shards that are subject to limits, by ready queue."""
-        ...
-
-    def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
-        """Return the limits retained by tasks in the given shards, or in all shards, oldest first."""
-        ...
-
-    def list_holds(self) -> Sequence[LimitHoldRow]:
-        """Return all holds, oldest first. Schedulers delete expired holds."""
-        ...
-
-    def add_hold(self, hold: LimitHoldRow) -> None: ...
-    def release_hold(self, hold_id: str) -> None: ...
-    def get_buckets(self, names: Collection[str]) -> Mapping[str, TokenBucketRow]:
-        """Return the token buckets of these limits, by name. A missing bucket is full."""
-        ...
-
-    def save_buckets(self, buckets: Sequence[TokenBucketRow], /) -> None: ...
-    def list_share_usage(
-        self, since: datetime | None = None, *, exclude_scheduler: str = ""
-    ) -> Sequence[ShareUsageRow]:
-        """Return the fair-share usage written since the given time, except that of `exclude_scheduler`."""
-        ...
-
-    def purge(self, now: datetime, usage_before: datetime) -> None:
-        """Delete full token buckets, and fair-share usage that was last written before `usage_before`."""
-        ...
-
-    def lock(self) -> None:
-        """Acquire the lock on limit allocations, and hold it until this transaction commits."""
-        ...
-
-    def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
-        """Return the allocations of these limits, by limit name and scheduler."""
-        ...
-
-    def save_allocations(self, scheduler: str, allocations: Mapping[str, LimitAllocation]) -> None:
-        """Replace a scheduler's allocations of the given limits. An empty allocation is deleted."""
-        ...
-
-    def delete_other_allocations(self, schedulers: Collection[str]) -> None:
-        """Delete the allocations of all schedulers except the given ones."""
-        ...
-
-    def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
-        """Return a scheduler's allocations, by limit name."""
-        ...
-
-
-def load_limit_maximums(limits: LimitQueries) -> dict[str, int]:
-    """Return the maximum of each limit, by name."""
-    return {limit.name: limit.maximum for limit in limits.list_all()}
 
 
 def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> dict[str, int]:

@@ -1,13 +1,10 @@
-"""Row types and queries for maps, which are tasks that run once for each item of a list."""
+"""Row types for maps, which are tasks that run once for each item of a list."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Protocol
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import TaskState
 
 
 @dataclass(slots=True)
@@ -53,35 +50,3 @@ class MapItemsRow:
     n: int
     first: int
     items: str
-
-
-class MapQueries(Protocol):
-    """Queries for maps and their items."""
-
-    def list_open(self, shards: Collection[int]) -> Sequence[MapRow]:
-        """Return the maps in these shards whose items are still in progress."""
-        ...
-
-    def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]: ...
-    def get_last_task_number(self, run: RunId) -> int:
-        """Return the highest task number in a run, including the numbers reserved for map items."""
-        ...
-
-    def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemsRow | None:
-        """Return the chunk that contains the item with the given index."""
-        ...
-
-    def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
-        """Return the index of the first item of each chunk."""
-        ...
-
-    def list_item_results(self, map_row: MapRow) -> Sequence[tuple[int, TaskState, str | None]]:
-        """Return the task number, state and output of each item that has a task, in item order."""
-        ...
-
-    def get_progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
-        """Return each map's number of items and its item counts by state, keyed by the map's task number.
-
-        `only` restricts the result to the map with that task number.
-        """
-        ...

@@ -1,4 +1,4 @@
-"""Row types and queries for runs, workflow definitions and code packages."""
+"""Row types for runs, workflow definitions and code packages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import hmac
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Literal, NamedTuple, Protocol
+from typing import Literal, NamedTuple
 
 from warrener.core.ids import DEFAULT_PROJECT, RunId, RunKey, TaskRef
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
@@ -156,30 +156,6 @@ class CodePackageRow:
         return hmac.new(self.key.encode(), f"{self.digest} {until_s}".encode(), "sha256").hexdigest()[:32]
 
 
-class CodePackageQueries(Protocol):
-    """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's."""
-
-    def register(self, digest: str, key: str, now: datetime) -> None:
-        """Record that a client wants a package to be stored. An existing package keeps its key."""
-        ...
-
-    def add_chunk(self, package: str, content: bytes) -> None: ...
-    def list_chunks(self, package: str) -> Collection[str]:
-        """Return the digests of the chunks that have been uploaded."""
-        ...
-
-    def get_chunk(self, package: str, digest: str) -> bytes | None: ...
-    def mark_complete(self, digest: str, chunks: Sequence[str]) -> None: ...
-    def get_complete(self, digest: str) -> CodePackageRow | None: ...
-    def delete_unused(self, before: datetime) -> int:
-        """Delete one package that no definition uses and that was last offered before the given time.
-
-        Returns:
-            1 if a package was deleted, and 0 if there was none.
-        """
-        ...
-
-
 class AnnotationRow(NamedTuple):
     """The note of a run if `n` is 0, and otherwise one of its tags."""
 
@@ -225,97 +201,3 @@ class RunFilter:
     def needs_search(self) -> bool:
         """Whether the filter needs a search through tags, parameters or outputs."""
         return bool(self.tags or self.params or self.outputs)
-
-
-class RunQueries(Protocol):
-    """Queries for runs and workflow definitions."""
-
-    def get_definition(self, digest: str) -> str | None: ...
-    def get_short_definitions(self, digests: Collection[str]) -> dict[str, str]:
-        """Return those of the definitions that are at most a few thousand characters long, by digest."""
-        ...
-
-    def get_by_keys(self, keys: Collection[RunKey]) -> dict[RunKey, RunRow]:
-        """Return the existing runs with these idempotency keys."""
-        ...
-
-    def list_accepted(
-        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
-    ) -> Sequence[tuple[RunRow, str | None]]:
-        """Return runs whose tasks have not been created yet, oldest first, each with its definition.
-
-        A long definition is returned as `None`. The list is shorter than `limit` if the definitions are large in total.
-        """
-        ...
-
-    def list_timers(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
-        """Return the earliest `not_before` times and the earliest expiry times up to `by`, each with its run ID."""
-        ...
-
-    def has_started(self, run: RunId) -> bool:
-        """Return whether an attempt of the run has started, or one of its function calls has been dispatched."""
-        ...
-
-    def count_accepted(self, maximum: int) -> int:
-        """Count the runs in all shards whose tasks have not been created yet, stopping at `maximum`."""
-        ...
-
-    def list_by_concurrency_key(self, key: str, limit: int) -> Sequence[RunRow]:
-        """Return the admitted, blocked and undecided runs that have this `concurrency` key.
-
-        At most `limit` runs of each category are returned, oldest first. Blocked runs are sorted by priority first.
-        """
-        ...
-
-    def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
-        """Return blocked runs that are restarting or have an origin, oldest first, starting after the run `after`."""
-        ...
-
-    def is_any_working(self, ids: Collection[RunId]) -> bool:
-        """Return whether any of these runs has a task that is in progress, or can start without a further event."""
-        ...
-
-    def count_unfinished_by_owner(self) -> dict[str, int]:
-        """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""
-        ...
-
-    def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]: ...
-    def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
-        """Return whether each of these runs has finished. This costs a third as much as `load`."""
-        ...
-
-    def get_sites(self, shards: Collection[int]) -> dict[RunId, str]:
-        """Return the site of each unfinished run in these shards that is pinned to one."""
-        ...
-
-    def get_child(self, ref: TaskRef) -> RunRow | None:
-        """Return the latest child run that a task started."""
-        ...
-
-    def list_active_children(self, run: RunId) -> Sequence[RunId]:
-        """Return the child runs of a run that are unfinished or have pending commands."""
-        ...
-
-    def list_paused(self, shards: Collection[int]) -> Sequence[RunId]:
-        """Return the IDs of the paused runs in these shards."""
-        ...
-
-    def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
-        """Return up to `limit` runs whose ID starts with the prefix, newest first."""
-        ...
-
-    def get_latest_top_level(self) -> RunRow | None:
-        """Return the newest run that is not a child run, or `None` if there is none."""
-        ...
-
-    def list(self, criteria: RunFilter) -> Sequence[RunRow]: ...
-    def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
-        """Scan a bounded number of runs, and return the matches and the `before` cursor for the next search.
-
-        Further matches may exist even if this search finds none.
-        """
-        ...
-
-    def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
-        """Return a run's note, followed by its tags."""
-        ...

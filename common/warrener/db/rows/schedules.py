@@ -1,4 +1,4 @@
-"""Row types and queries for deployed workflows, their schedules and backfills, and their occurrences.
+"""Row types for deployed workflows, their schedules and backfills, and their occurrences.
 
 An occurrence records the decision for one scheduled time.
 
@@ -9,11 +9,10 @@ before anything else and deletes only those that it has read, so it never misses
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Literal, NamedTuple, Protocol
+from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 from warrener.core.ids import RunId, RunKey, choose_shard
@@ -169,129 +168,3 @@ class OriginSlot(NamedTuple):
     waits_for: str | None
     queue_priority: int | None
     is_granted: bool
-
-
-class ScheduleQueries(Protocol):
-    """Queries for deployed workflows, their schedules and their backfills."""
-
-    def list_refreshes(
-        self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
-    ) -> Mapping[int, str]:
-        """Return the oldest schedule refreshes, as a mapping from refresh ID to schedule name."""
-        ...
-
-    def list_due(
-        self, shards: Collection[int], by: datetime, limit: int, exclude_owners: Sequence[str] = ()
-    ) -> Mapping[str, datetime]:
-        """Return the due time of each schedule that is due up to `by`, earliest first."""
-        ...
-
-    def load(self, names: Collection[str]) -> dict[str, ScheduleRow]: ...
-    def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
-        """Return a project's deployed workflows whose names sort after `after`, excluding removed ones."""
-        ...
-
-    def list_versions(self, name: str, limit: int) -> Sequence[DeploymentRow]:
-        """Return the versions of a deployed workflow, newest first."""
-        ...
-
-    def get_rule_at(self, name: str, moment: datetime) -> str | None:
-        """Return the schedule rule of the newest version whose logical times applied at the given time."""
-        ...
-
-    def lock(self, name: str) -> None:
-        """Block other transactions from changing this schedule until this transaction commits."""
-        ...
-
-    def deploy(self, version: DeploymentRow, shard: int) -> None:
-        """Store a new version and make it the current one.
-
-        Raises:
-            StoreRejectedError: If a version with this number already exists.
-        """
-        ...
-
-    def set_paused(self, name: str, at: datetime | None, reason: str) -> None:
-        """Pause a schedule, or resume it if `at` is `None`."""
-        ...
-
-    def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
-        """Return the unfinished runs, by schedule and origin. Manually triggered runs count as the schedule's own."""
-        ...
-
-    def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
-        """Return the origin slots of these deployed workflows from one snapshot. A granted run can appear twice."""
-        ...
-
-    def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
-        """Return the unfinished backfills of these schedules, oldest first."""
-        ...
-
-    def list_backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
-        """Return a schedule's backfills, with the unfinished ones first and otherwise newest first."""
-        ...
-
-    def get_backfill(self, backfill_id: str) -> BackfillRow | None: ...
-    def add_backfill(self, row: BackfillRow) -> None: ...
-    def set_backfill_state(self, backfill_id: str, desired_state: BackfillDesiredState) -> None: ...
-
-
-class OccurrenceQueries(Protocol):
-    """Queries for the history of schedule occurrences."""
-
-    def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[OccurrenceRow]:
-        """Return the oldest waiting occurrences, or the newest ones if `newest_first` is true."""
-        ...
-
-    def list_history(self, schedule: str, before: datetime, limit: int) -> Sequence[OccurrenceRow]:
-        """Return the latest `limit` occurrences before a time, plus any others that share the last logical time."""
-        ...
-
-    def list_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[OccurrenceRow]:
-        """Return the first occurrences with a logical time in `[start, end)`, except manually triggered ones."""
-        ...
-
-    def list_compacted_between(
-        self, schedule: str, start: datetime, end: datetime, limit: int
-    ) -> dict[datetime, OccurrenceState]:
-        """Return the first logical times of compacted occurrences in `[start, end)`, each as started or skipped.
-
-        Manually triggered occurrences are omitted, and so are times that were never due, such as holidays.
-        """
-        ...
-
-    def get_first_scheduled_time(self, schedule: str) -> datetime | None:
-        """Return the earliest logical time at which the schedule itself fired, including compacted history."""
-        ...
-
-    def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return the given times for which the schedule or a backfill started a run, including compacted history."""
-        ...
-
-    def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return the given times whose runs have all finished and whose last run failed or was cancelled.
-
-        Runs started by the schedule or by a backfill are considered until their occurrences are compacted.
-        """
-        ...
-
-    def list_times_with_runs(
-        self, schedule: str, start: datetime, end: datetime, limit: int, *, newest_first: bool = False
-    ) -> Sequence[datetime]:
-        """Return the first logical times in `[start, end)` that have a scheduled or backfilled run."""
-        ...
-
-    def count_backfill_states(self, backfill: BackfillRow) -> Mapping[str, int]:
-        """Count a backfill's runs by state, as far as the database still has records of them."""
-        ...
-
-    def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[CompactedDay]:
-        """Return the latest compacted days before the given time."""
-        ...
-
-    def compact(self, before: datetime, limit: int) -> int:
-        """Compact the occurrences decided before the given time into daily rows, and return their number.
-
-        Only one process may call this method at a time.
-        """
-        ...

@@ -6,10 +6,10 @@ other scope applies to tasks, and is also called a pause.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Literal, Protocol
+from typing import Literal
 
 from warrener.core.task_queues import get_queue_targets
 from warrener.db.rows.workers import WorkerRow
@@ -81,23 +81,3 @@ def list_worker_suspension_keys(worker: WorkerRow) -> list[SuspensionKey]:
         *(("target", target) for target in get_queue_targets(worker.task_queues)),
         ("site", worker.site),
     ]
-
-
-class SuspensionQueries(Protocol):
-    """Queries for the `suspensions` table."""
-
-    def list_all(self) -> Sequence[SuspensionRow]:
-        """Return all suspensions, including those that have ended, sorted by scope and name."""
-        ...
-
-    def load(self, now: datetime) -> Suspensions:
-        """Return the suspensions that are active or planned at this time."""
-        ...
-
-    def set(self, row: SuspensionRow) -> None:
-        """Store a suspension, replacing any earlier one with the same scope and name."""
-        ...
-
-    def delete(self, scope: str, name: str) -> bool:
-        """Delete a suspension, and return whether it existed."""
-        ...

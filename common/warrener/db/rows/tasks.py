@@ -1,11 +1,11 @@
-"""Row types and queries for tasks, their dependencies, their attempts, and their average run times."""
+"""Row types for tasks, their dependencies, their attempts, and their average run times."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
-from typing import Any, Protocol
+from datetime import datetime
+from typing import Any
 
 from pydantic import TypeAdapter
 
@@ -15,7 +15,6 @@ from warrener.core.kinds import TaskKind
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, TaskFlag, TaskState, Transition, WaitType
-from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.ordering import TaskSortKey, Urgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -255,160 +254,6 @@ class ChangeCursor:
     era: str
 
 
-class TaskQueries(Protocol):
-    """Queries for tasks and their dependencies.
-
-    A row that cannot be parsed, for example because of an unknown state, is omitted from the result and recorded in
-    `unreadable` with its error.
-
-    A map item is replaced when its map gets a new list. Its row remains, but counts, pages, collapsed lists and lookups
-    by name omit it.
-    """
-
-    unreadable: dict[TaskRef, str]
-
-    def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]: ...
-    def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
-        """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
-        ...
-
-    def get_output_length(self, run: RunId, numbers: range | None = None) -> int:
-        """Return the total length in characters of the outputs of a run's tasks, or of those in `numbers`."""
-        ...
-
-    def list_for_display(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return the tasks of a run that are most relevant to a user: failed tasks first, then running ones.
-
-        Map items are included only if they failed.
-        """
-        ...
-
-    def count_by_state(self, run: RunId) -> dict[str, int]:
-        """Return the number of a run's tasks in each state."""
-        ...
-
-    def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
-        """Return a run's task counts by group, with the groups in the order of their first tasks.
-
-        A group's list may have several entries for the same state. The group `""` contains all tasks, and the items of
-        a map form a group with the map's name.
-        """
-        ...
-
-    def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
-        """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
-        ...
-
-    def get_change_cursor(self, run: RunId) -> ChangeCursor: ...
-    def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
-        """Return a run's tasks that are neither finished nor being cancelled, optionally only those in `numbers`."""
-        ...
-
-    def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return a run's first tasks that are neither waiting nor finished."""
-        ...
-
-    def list_ready_by_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]: ...
-    def list_held(
-        self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
-    ) -> Sequence[TaskRow]:
-        """Return a run's tasks that are waiting only for a pause to end or for capacity in their groups.
-
-        Tasks that belong to one of the `full_groups` may be omitted.
-        """
-        ...
-
-    def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
-        """Return a map's items that are neither finished nor being cancelled."""
-        ...
-
-    def list_numbers(self, run: RunId) -> Collection[int]:
-        """Return the numbers of all stored tasks of a run."""
-        ...
-
-    def filter_runs_with_success(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
-        """Return those of the runs in which a task of one of these kinds has succeeded."""
-        ...
-
-    def list_run_scheduling_keys(self, run: RunId) -> set[SchedulingKey]:
-        """Return the scheduling keys of all tasks of a run."""
-        ...
-
-    def find_affinity_worker(self, run: RunId) -> WorkerName | None:
-        """Return the worker of a succeeded task in the run that has a `together` rule without `with`, if any."""
-        ...
-
-    def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
-        """Return the task number for each of these names that exists in the run."""
-        ...
-
-    def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
-        """Return `(upstream, n, condition)` for each dependency in a run."""
-        ...
-
-    def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
-        """Return `(upstream, condition)` for each dependency of a task."""
-        ...
-
-    def list_upstream_names(self, ref: TaskRef) -> Sequence[str]:
-        """Return the names of a task's dependencies, sorted by task number."""
-        ...
-
-    def list_successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
-        """Return `(upstream number, condition, downstream task)` for every dependency on one of these tasks."""
-        ...
-
-    def get_results(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[TaskState, str | None]]:
-        """Return the state and the output of each of these tasks."""
-        ...
-
-    def list_in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]: ...
-    def list_by_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
-        """Return the in-flight tasks on these workers, without their specs."""
-        ...
-
-    def list_ready(self, shards: Collection[int], key: SchedulingKey, limit: int) -> Sequence[TaskRow]:
-        """Return the first tasks of a ready queue, in dispatch order."""
-        ...
-
-    def list_ahead_of(self, row: TaskRow, keys: Collection[SchedulingKey], limit: int) -> Sequence[tuple[RunId, str]]:
-        """Return the run ID and name of each ready task that is ahead of the given task, in dispatch order.
-
-        Args:
-            row: A ready task.
-            keys: The keys of the ready queues to search, in all shards.
-            limit: The maximum number of tasks. If there are more, an arbitrary subset is returned.
-        """
-        ...
-
-    def list_ready_queues(self, shards: Collection[int]) -> Sequence[SchedulingKey]: ...
-    def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[SchedulingKey]:
-        """Promote ready tasks that have waited long enough by one level, and return their ready queues.
-
-        The most overdue tasks are promoted first. The update is executed immediately and needs no epoch check, because
-        the level depends only on the row's age and not on which process writes it.
-        """
-        ...
-
-    def list_due(
-        self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusion | None = None
-    ) -> Sequence[TaskRow]:
-        """Return the tasks whose `due_at` has passed, earliest first."""
-        ...
-
-    def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
-        """Correct the due times written by a leader whose clock was ahead, and return the number of changed tasks.
-
-        Without this correction, start timeouts and retry delays would expire late.
-        """
-        ...
-
-    def list_attempts(self, ref: TaskRef) -> Sequence[AttemptRow]: ...
-    def list_usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
-        """Return the recorded usage and progress of these tasks' attempts, sorted by run, task and attempt."""
-        ...
-
-
 @dataclass(frozen=True, slots=True)
 class RunTimeRow:
     """The average run time of a workflow's task, as of the time `at`."""
@@ -417,26 +262,3 @@ class RunTimeRow:
     task: str
     mean_s: float
     at: datetime
-
-
-class RunTimeQueries(Protocol):
-    """Queries for the average run times of tasks.
-
-    The averages only affect the order in which tasks start, so concurrent writers may simply overwrite each other.
-    """
-
-    def get_means(self, workflow: str, limit: int) -> dict[str, float]:
-        """Return the average run times of a workflow's tasks in seconds, by name, for the `limit` latest entries."""
-        ...
-
-    def get_means_by_workflow(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
-        """Return the average run times for several workflows, or nothing if there are more than `limit` in total."""
-        ...
-
-    def save(self, rows: Sequence[RunTimeRow]) -> None:
-        """Insert or replace average run times. Each task may appear at most once in `rows`."""
-        ...
-
-    def purge(self, before: datetime, limit: int) -> int:
-        """Delete up to `limit` run times that are older than `before`, and return their number."""
-        ...

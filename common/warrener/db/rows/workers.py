@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Literal, NamedTuple, Protocol
+from typing import Literal, NamedTuple
 
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.kinds import TaskKind
@@ -92,19 +92,3 @@ class WorkerRow(NamedTuple):
     def is_silent(self, now: datetime) -> bool:
         """Return whether the heartbeat has expired. One from the future was written before the clock was set back."""
         return abs(now - self.last_heartbeat_at) > HEARTBEAT_TTL
-
-
-class WorkerQueries(Protocol):
-    """Queries for the `workers` table."""
-
-    def list_recent(self, now: datetime) -> list[WorkerRow]:
-        """Return the workers that sent a heartbeat within `WORKER_RETENTION`, sorted by kind and name."""
-        ...
-
-    def save(self, rows: Sequence[WorkerRow]) -> None:
-        """Store these workers, replacing any earlier rows with the same names."""
-        ...
-
-    def purge(self, now: datetime, max_rows: int) -> None:
-        """Delete the workers that are no longer listed, and the longest-silent ones beyond `max_rows`."""
-        ...

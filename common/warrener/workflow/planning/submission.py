@@ -13,19 +13,21 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from random import Random
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT, RunKey, choose_shard, new_run_id
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.validation import format_name
-from warrener.db.base import Transaction
 from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener.messages.submissions import RunSubmission
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext, RunPlan
 from warrener.workflow.templates.filters import EvaluationBudget
+
+if TYPE_CHECKING:
+    from warrener.db.base import Transaction
 
 T = TypeVar("T")
 

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.plan import MAX_SPEC_BYTES
 from warrener.workflow.planning.unresolved_spec import TaskResults
 from warrener.workflow.templates.filters import EvaluationBudget
+
+if TYPE_CHECKING:
+    from warrener.db.base import Transaction
 
 _NO_TASKS: Mapping[TaskRef, TaskRow] = {}
 _NO_MAPS: Mapping[TaskRef, MapRow] = {}

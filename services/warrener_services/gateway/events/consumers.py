@@ -20,7 +20,8 @@ from warrener.core.field_types import MAX_RESPONSE_ITEMS, sanitize_for_storage
 from warrener.core.json_utils import Json
 from warrener.core.validation import format_problems
 from warrener.db.base import Transaction
-from warrener.db.rows.events import ConsumerRow, DeliveryOutcome, EventQueries
+from warrener.db.queries.events import EventQueries
+from warrener.db.rows.events import ConsumerRow, DeliveryOutcome
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.events.consumer import build_dead_letter_alert
 from warrener.events.graph import link_source

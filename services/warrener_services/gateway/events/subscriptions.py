@@ -28,7 +28,8 @@ from warrener.core.errors import (
 from warrener.core.ids import new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.db.base import Transaction
-from warrener.db.rows.events import EventQueries, SubscriptionRow
+from warrener.db.queries.events import EventQueries
+from warrener.db.rows.events import SubscriptionRow
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
 from warrener.events.topics import get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line

@@ -11,7 +11,8 @@ from warrener.api.data import DatasetDetailView, DatasetView, LineageDirection, 
 from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.validation import suggest_name
-from warrener.db.rows.events import DatasetRow, DatasetVersionRow, EventQueries
+from warrener.db.queries.events import EventQueries
+from warrener.db.rows.events import DatasetRow, DatasetVersionRow
 from warrener.events.datasets import get_version_path
 from warrener.events.topics import get_display_name, split_data_path
 from warrener.scheduling.partitions import matches_partition

@@ -10,7 +10,7 @@ from warrener.api.admin import HoldView, LimitDetailView, LimitTaskView, LimitVi
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.limits import LimitHolder, compute_limit_usage, load_limit_maximums
+from warrener.db.rows.limits import LimitHolder, compute_limit_usage
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum, parse_limit_uses
 
@@ -75,7 +75,7 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
 
 def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
     """Return the holds on a limit. A hold is granted once the schedulers have released enough of their allocations."""
-    free = get_limit_maximum(name, load_limit_maximums(tx.limits)) or 0
+    free = get_limit_maximum(name, tx.limits.get_maximums()) or 0
     free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
     return [
         HoldView(**item._asdict(), granted=(free := free - item.units) >= 0)

@@ -9,7 +9,8 @@ from typing import Any
 from warrener.api.admin import ApplyFileRequest
 from warrener.core.errors import ConflictError
 from warrener.core.json_utils import dump_json
-from warrener.db.rows.configuration import ConfigFileQueries, ConfigFileRow
+from warrener.db.queries.configuration import ConfigFileQueries
+from warrener.db.rows.configuration import ConfigFileRow
 
 
 def add_file_version(versions: ConfigFileQueries, name: str, request: ApplyFileRequest, now: datetime) -> ConfigFileRow:

@@ -11,7 +11,7 @@ from warrener.api.admin import HoldRequest, HoldView, LimitDetailView, LimitView
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.validation import format_name, suggest_name
 from warrener.db.base import Transaction
-from warrener.db.rows.limits import LimitHoldRow, LimitRow, load_limit_maximums
+from warrener.db.rows.limits import LimitHoldRow, LimitRow
 from warrener.scheduling.limits import (
     LIMIT_FAMILY_PATTERN,
     LIMIT_NAME_PATTERN,
@@ -86,7 +86,7 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, request: HoldReque
     def write(tx: Transaction) -> HoldView:
         tx.limits.lock()
         bounds, holds = (
-            load_limit_maximums(tx.limits),
+            tx.limits.get_maximums(),
             [row for row in tx.limits.list_holds() if row.name == name or row.id == hold],
         )
         maximum = get_limit_maximum(name, bounds) if LIMIT_NAME_PATTERN.fullmatch(name) else None

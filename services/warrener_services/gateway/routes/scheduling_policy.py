@@ -14,7 +14,7 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.configuration import ConfigFileRow
-from warrener.db.rows.limits import LimitRow, load_limit_maximums
+from warrener.db.rows.limits import LimitRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.limits import QUOTA_PREFIX, check_limit_uses
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -65,7 +65,7 @@ async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep
     bounds, now = (file := parse_scheduling_policy(request.file)).quota_limits, gateway.clock.now()
 
     def write(tx: Transaction) -> ConfigFileRow:
-        known = load_limit_maximums(tx.limits)
+        known = tx.limits.get_maximums()
         problems = [
             f"classes.{name}.limits: {message}"
             for name, task_class in file.classes.items()

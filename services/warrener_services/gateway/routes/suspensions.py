@@ -14,7 +14,6 @@ from warrener.core.ids import is_valid_name
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation import format_name, suggest_name
-from warrener.db.rows.limits import load_limit_maximums
 from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, SuspensionScope, list_worker_suspension_keys
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
@@ -90,7 +89,7 @@ async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, nam
         }
         return sorted(registered | ({LOCAL_TARGET, *files.targets.targets} if scope == "target" else set()))
     if scope == "limit":
-        bounds = await gateway.read(lambda tx: load_limit_maximums(tx.limits))
+        bounds = await gateway.read(lambda tx: tx.limits.get_maximums())
         return [
             item
             for item in (*bounds, name)

@@ -38,7 +38,6 @@ from operator import attrgetter
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
 from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, RunCommand
-from warrener.db.rows.limits import load_limit_maximums
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow
 from warrener.db.rows.tasks import has_active_child_run
@@ -47,10 +46,7 @@ from warrener.scheduling.graph import find_downstream
 from warrener.scheduling.limits import check_limit_uses
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import (
-    format_concurrency_full,
-    get_concurrency_rejection,
-)
+from warrener.workflow.planning.submission import format_concurrency_full, get_concurrency_rejection
 from warrener.workflow.spec.schedule import try_load_schedule
 from warrener.workflow.spec.triggers import find_data_references
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
@@ -518,4 +514,4 @@ def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
     if not uses or not check_limit_uses(uses, tick.state.limits.maximums):
         return []
     tick.state.limits.refresh(tick.tx)
-    return check_limit_uses(uses, load_limit_maximums(tick.tx.limits))
+    return check_limit_uses(uses, tick.tx.limits.get_maximums())

@@ -390,7 +390,7 @@ def test_oversized_combined_outputs_fail_consumer_without_being_read(
     )
     for n in range(9):
         end(harness, call_worker, f"each[{n}]", output="x" * 60_000)
-    monkeypatch.setattr("warrener.db.queries.maps.SqlMapQueries.list_item_results", None)
+    monkeypatch.setattr("warrener.db.queries.maps.MapQueries.list_item_results", None)
     end(harness, call_worker, "each[9]")
     assert harness.get_states(run)["all"] is TaskState.FAILED
     assert str(harness.get_task(run, 1).message).startswith("the outputs of the 10 items of 'each' have 540,")
