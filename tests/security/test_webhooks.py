@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
+import hmac
+import time
+from base64 import b64decode, b64encode
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+
+import pytest
 
 from tests.support.gateway import make_http_client, make_settings, run_gateway
 from warrener_services.gateway.events.webhook_signatures import BodyHmacSigner, StandardWebhookSigner
@@ -13,15 +17,19 @@ SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 KEY = b64decode(SECRET.removeprefix("whsec_"))
 
 
-def test_standard_webhooks_example_signature_is_valid_for_five_minutes() -> None:
+@pytest.mark.parametrize(
+    ("webhook_id", "age_s", "is_valid"),
+    [("msg_1", 0, True), ("msg_1", 200, True), ("msg_1", 400, False), ("msg_1", -400, False), ("msg.1", 0, False)],
+)
+def test_signature_must_be_recent_and_its_id_must_have_no_dot(webhook_id: str, age_s: int, is_valid: bool) -> None:
+    timestamp = str(int(time.time()) - age_s)
+    signature = b64encode(hmac.digest(KEY, f"{webhook_id}.{timestamp}.body".encode(), "sha256")).decode()
     headers = {
-        "webhook-id": "msg_p5jXN8AQM9LWM0D4loKWxJek",
-        "webhook-timestamp": "1614265330",
-        "webhook-signature": "v1,older v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=",
+        "webhook-id": webhook_id,
+        "webhook-timestamp": timestamp,
+        "webhook-signature": f"v1,older v1,{signature}",
     }
-    moments = (datetime.fromtimestamp(1614265330 + late_s, UTC) for late_s in (-301, 300, 301))
-    found = [StandardWebhookSigner(KEY).verify(b'{"test": 2432232314}', headers, now) for now in moments]
-    assert found == [None, headers["webhook-id"], None]
+    assert StandardWebhookSigner(KEY).verify(b"body", headers) == (webhook_id if is_valid else None)
 
 
 async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_accepted(tmp_path: Path) -> None:

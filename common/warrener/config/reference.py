@@ -48,6 +48,7 @@ SETTING_GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
     {
         group.__name__.removesuffix("Settings").lower(): group
         for group in (CommonSettings, *reversed(Settings.__bases__), *_PLUGIN_GROUPS)
+        if issubclass(group, CommonSettings)
     }
 )
 """The settings classes, by group name."""

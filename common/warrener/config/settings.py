@@ -13,12 +13,13 @@ import difflib
 import os
 import re
 import shlex
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, ValidationInfo, field_validator
+from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
@@ -551,19 +552,56 @@ def _list_variables(settings: Iterable[str]) -> set[str]:
     return {f"{_PREFIX}{name.upper()}{suffix}" for name in settings for suffix in ("", FILE_SUFFIX)}
 
 
-def _format_problem(problem: Mapping[str, Any], from_files: Container[str]) -> str:
+def _format_problem(problem: Mapping[str, Any]) -> str:
     """Format one of pydantic's errors, naming the variable from which the invalid value came."""
     field, message = str(problem["loc"][0]) if problem["loc"] else "", format_error_detail(problem)
-    variable = _PREFIX + field.upper() + (FILE_SUFFIX if field in from_files else "")
+    variable = _PREFIX + field.upper()
+    if os.environ.get(variable + FILE_SUFFIX):
+        variable += FILE_SUFFIX
     return f"{variable} {message}" if message.startswith("must ") else f"{variable}: {message}"
 
 
-class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, AgentSettings):
-    """All settings of a service. A component that needs only one group of settings accepts that group's class."""
+class _SettingFilesSource(InitSettingsSource):
+    """Reads the files that `WARRENER_<SETTING>_FILE` variables name."""
+
+    def __call__(self) -> dict[str, Any]:
+        unset = (name for name in self.settings_cls.model_fields if name not in self.current_state)
+        variables = {_PREFIX + name.upper(): name for name in unset}
+        return {variables[name]: text for name, text in read_setting_files(os.environ, variables).items()}
+
+
+class _PresetSource(InitSettingsSource):
+    """Provides the defaults of the preset that the other sources have selected."""
+
+    def __call__(self) -> dict[str, Any]:
+        return dict(PRESETS.get(self.current_state.get("preset", "laptop"), {}))
+
+
+class Settings(
+    AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, AgentSettings, BaseSettings
+):
+    """All settings of a service. A component that needs only one group of settings accepts that group's class.
+
+    Each value comes from the first of these sources that has it: a keyword argument, the file that a `_FILE` variable
+    names, an environment variable, the preset, and the field's default.
+    """
+
+    model_config = SettingsConfigDict(env_prefix=_PREFIX, enable_decoding=False, extra="ignore", defer_build=True)
+
+    @classmethod
+    def settings_customise_sources(
+        cls,
+        settings_cls: type[BaseSettings],
+        init_settings: PydanticBaseSettingsSource,
+        env_settings: PydanticBaseSettingsSource,
+        *_args: PydanticBaseSettingsSource,
+        **_kwargs: PydanticBaseSettingsSource,
+    ) -> tuple[PydanticBaseSettingsSource, ...]:
+        return init_settings, _SettingFilesSource(settings_cls, {}), env_settings, _PresetSource(settings_cls, {})
 
     @classmethod
     def read(cls, **overrides: Any) -> Self:
-        """Read the settings from the environment and from the files that it names.
+        """Read the settings, and explain any problem in terms of environment variables.
 
         Args:
             **overrides: Values, by field name, that take precedence over the environment.
@@ -572,14 +610,10 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
             InvalidSettingsError: If a variable is unknown or invalid. The message names every such variable.
         """
         cls._reject_unknown_variables(os.environ)
-        variables = {f"{_PREFIX}{name.upper()}": name for name in cls.model_fields if name not in overrides}
-        files = {variables[name]: text for name, text in read_setting_files(os.environ, variables).items()}
-        from_env = {name: os.environ[variable] for variable, name in variables.items() if variable in os.environ}
-        values = from_env | files | overrides
         try:
-            return cls.model_validate({**PRESETS.get(values.get("preset", "laptop"), {}), **values})
+            return cls(**overrides)
         except ValidationError as error:
-            problems = [_format_problem(problem, files) for problem in error.errors(include_url=False)]
+            problems = map(_format_problem, error.errors(include_url=False))
             raise InvalidSettingsError("\n".join(problems)) from error
 
     @classmethod

@@ -102,9 +102,10 @@ def test_value_is_formatted_exactly_with_secrets_redacted(name: str, given: str,
 
 @pytest.mark.parametrize("preset", PRESETS)
 def test_every_preset_can_be_read(monkeypatch: pytest.MonkeyPatch, preset: str) -> None:
+    defaults = Settings.read()
     monkeypatch.setenv("WARRENER_PRESET", preset)
     settings = Settings.read()
-    changed = {name for name in Settings.model_fields if getattr(settings, name) != getattr(Settings(), name)}
+    changed = {name for name in Settings.model_fields if getattr(settings, name) != getattr(defaults, name)}
     assert changed - {"preset"} == PRESETS[settings.preset].keys()
 
 

@@ -17,12 +17,13 @@ import fcntl
 import json
 import os
 import re
-import signal
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
+
+import psutil
 
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
@@ -104,14 +105,10 @@ class AgentDirectory:
 
     def kill_leftover_agent(self) -> None:
         """Kill the agent left behind by a previous process that was killed, if it is still running."""
-        try:
-            pid = int(_read(self.path / "pid"))
-            arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-        except (OSError, ValueError):
-            return
-        if any(argument.endswith(os.fsencode(self.config_path)) for argument in arguments):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        with contextlib.suppress(OSError, ValueError, psutil.Error):
+            process = psutil.Process(int(_read(self.path / "pid")))
+            if any(argument.endswith(str(self.config_path)) for argument in process.cmdline()):
+                process.kill()
 
 
 def read_agent_url(directory: Path) -> str:

@@ -12,6 +12,8 @@ from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
 
+import psutil
+
 from warrener.messages.heartbeats import HostAttributes
 from warrener.worker.host.site_inventory import get_disk_usage_mib
 
@@ -62,7 +64,7 @@ def _count_cores() -> int:
 
 def _get_memory_mib() -> int:
     """Return the memory that this process may use: the host's total, or the cgroup limit if that is lower."""
-    total_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    total_bytes = psutil.virtual_memory().total
     try:
         limit = Path("/sys/fs/cgroup/memory.max").read_text().strip()
     except OSError:

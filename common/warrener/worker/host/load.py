@@ -23,6 +23,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+
 MAX_COUNTED_MEMORY_BYTES = 32 * 1024**3
 
 _LOAD_AVERAGE_WINDOW_S = 5.0
@@ -112,7 +114,6 @@ class LoadThrottle:
         return int(share * slots)
 
 
-_KIB = 1024
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
 _CGROUP_V2_FILES = ("memory.max", "memory.current", "inactive_file")
 _CGROUP_V1_FILES = ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file")
@@ -122,16 +123,13 @@ def sample_host(proc: Path = Path("/proc"), cgroup_root: Path = _CGROUP_ROOT) ->
     """Measure this host's load and free memory. Returns `None` if the figures are not available."""
     try:
         runnable = int((proc / "loadavg").read_text().split()[3].partition("/")[0]) - 1
-        memory_free = min(_read_host_free_memory(proc), _read_cgroup_free_memory(proc, cgroup_root))
+        memory = psutil.virtual_memory()
+        memory_free = min(
+            _compute_free_fraction(memory.available, memory.total), _read_cgroup_free_memory(proc, cgroup_root)
+        )
     except (OSError, ValueError, IndexError, KeyError):
         return None
     return HostSample(max(0, runnable), os.cpu_count() or 1, memory_free)
-
-
-def _read_host_free_memory(proc: Path) -> float:
-    fields = dict(line.split(":", 1) for line in (proc / "meminfo").read_text().splitlines())
-    total, available = (int(fields[name].split()[0]) * _KIB for name in ("MemTotal", "MemAvailable"))
-    return _compute_free_fraction(available, total)
 
 
 def _compute_free_fraction(free_bytes: int, total_bytes: int) -> float:

@@ -18,6 +18,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.findings import Finding, fault, ok, skipped, warning
@@ -134,16 +136,13 @@ def _measure_fsync(existing_dir: Path) -> tuple[float | None, str]:
 
 
 def _get_file_system_type(existing_dir: Path) -> str:
-    """Return the type of a directory's file system, as listed in `/proc/mounts`."""
+    """Return the type of a directory's file system, or an empty string if it is unknown."""
     try:
-        mounts = [
-            line.split()[1:3]
-            for line in Path("/proc/mounts").read_text(encoding="utf-8", errors="replace").splitlines()
-        ]
+        mounts = psutil.disk_partitions(all=True)
     except OSError:
         return ""
-    above = [(point, kind) for point, kind in mounts if existing_dir.resolve().is_relative_to(point)]
-    return max(above, key=lambda mount: len(mount[0]), default=("", ""))[1]
+    above = [mount for mount in mounts if existing_dir.resolve().is_relative_to(mount.mountpoint)]
+    return max(above, key=lambda mount: len(mount.mountpoint)).fstype if above else ""
 
 
 def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[Finding]:

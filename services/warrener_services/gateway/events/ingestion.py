@@ -149,7 +149,7 @@ async def _verify_webhook(gateway: GatewayContext, source: str, body: bytes, hea
     except InvalidRequestError as error:
         log.warning("cannot verify webhook signature", source=source, reason=str(error))
         raise UnavailableError("the gateway cannot verify signatures at the moment; see its log for details") from None
-    if (event_id := key.verify(body, headers, gateway.clock.now())) is None:
+    if (event_id := key.verify(body, headers)) is None:
         raise ForgedMessageError(_BAD_SIGNATURE_MESSAGE)
     return event_id
 

@@ -14,6 +14,8 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
+from sse_starlette import ServerSentEvent
+
 from warrener.api.data import EventPage, SubscriptionRequest, SubscriptionView
 from warrener.broker.base import Message
 from warrener.broker.topology import EVENTS_EXCHANGE, get_subscription_queue
@@ -130,14 +132,14 @@ async def poll_event_page(gateway: GatewayContext, name: str, after: int | None,
         streams.listeners -= 1
 
 
-async def stream_events(gateway: GatewayContext, name: str, page: EventPage) -> AsyncIterator[str]:
+async def stream_events(gateway: GatewayContext, name: str, page: EventPage) -> AsyncIterator[ServerSentEvent]:
     """Yield server-sent events, starting with `page`. On any error the stream ends, and the client resumes it."""
     with suppress(InvalidRequestError, UnavailableError):
         while not gateway.streams.closed:
-            yield (
-                "".join(f"id: {event['offset']}\ndata: {dump_json(event)}\n\n" for event in page.events)
-                or f"id: {page.offset}\n\n"
-            )
+            for event in page.events:
+                yield ServerSentEvent(dump_json(event), id=str(event["offset"]))
+            if not page.events:  # An ID alone advances the client's position, and keeps the connection alive.
+                yield ServerSentEvent(id=str(page.offset))
             page = await poll_event_page(gateway, name, page.offset, _KEEPALIVE_S)
 
 

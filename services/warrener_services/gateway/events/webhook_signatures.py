@@ -11,11 +11,12 @@ import asyncio
 import hashlib
 import hmac
 import os
-import re
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
+
+from standardwebhooks import Webhook, WebhookVerificationError
 
 from warrener.core.errors import InvalidRequestError, TaskFailedError
 from warrener.fs.secrets import read_secret
@@ -27,8 +28,6 @@ _ID_HEADER, _TIMESTAMP_HEADER, _SIGNATURE_HEADER = "webhook-id", "webhook-timest
 SIGNATURE_HEADERS = (*_BODY_SIGNATURE_HEADERS, _SIGNATURE_HEADER)
 _PREFIX = "whsec_"
 _MIN_KEY_BYTES = 16
-_MAX_CLOCK_SKEW_S = 300
-_SECONDS = re.compile(r"[0-9]{1,12}")
 
 
 class BodyHmacSigner:
@@ -40,7 +39,7 @@ class BodyHmacSigner:
     def build_headers(self, body: bytes, _now: datetime) -> dict[str, str]:
         return {_BODY_SIGNATURE_HEADERS[0]: self._sign(body)}
 
-    def verify(self, body: bytes, headers: Mapping[str, str], _now: datetime) -> str | None:
+    def verify(self, body: bytes, headers: Mapping[str, str]) -> str | None:
         """Return the ID for deduplicating the webhook, or `None` if its signature is invalid."""
         given = next(filter(None, map(headers.get, _BODY_SIGNATURE_HEADERS)), "")
         return given if is_same_token(self._sign(body), given) else None
@@ -53,30 +52,24 @@ class StandardWebhookSigner:
     """Signs an ID and a timestamp together with the body."""
 
     def __init__(self, key: bytes) -> None:
-        self._key = key
+        self._webhook = Webhook(key)
 
     def build_headers(self, body: bytes, now: datetime) -> dict[str, str]:
-        name, time = hashlib.sha256(body).hexdigest()[:32], str(int(now.timestamp()))
-        return {_ID_HEADER: name, _TIMESTAMP_HEADER: time, _SIGNATURE_HEADER: self._sign(name, time, body)}
+        webhook_id = hashlib.sha256(body).hexdigest()[:32]
+        return {
+            _ID_HEADER: webhook_id,
+            _TIMESTAMP_HEADER: str(int(now.timestamp())),
+            _SIGNATURE_HEADER: self._webhook.sign(webhook_id, now, body),
+        }
 
-    def verify(self, body: bytes, headers: Mapping[str, str], now: datetime) -> str | None:
+    def verify(self, body: bytes, headers: Mapping[str, str]) -> str | None:
         """Return the ID for deduplicating the webhook, or `None` if its signature is invalid or has expired."""
-        name, time = headers.get(_ID_HEADER, ""), headers.get(_TIMESTAMP_HEADER, "")
+        try:
+            self._webhook.verify(body, dict(headers), json_parse=False)
+        except WebhookVerificationError:
+            return None
         # If dots were allowed, part of a signed body could be passed off as the ID and the timestamp.
-        if not name or "." in name:
-            return None
-        if not _SECONDS.fullmatch(time) or abs(int(time) - now.timestamp()) > _MAX_CLOCK_SKEW_S:
-            return None
-        signature = self._sign(name, time, body)
-        return (
-            name
-            if any(is_same_token(signature, candidate) for candidate in headers.get(_SIGNATURE_HEADER, "").split())
-            else None
-        )
-
-    def _sign(self, name: str, time: str, body: bytes) -> str:
-        digest = hmac.digest(self._key, f"{name}.{time}.".encode() + body, "sha256")
-        return f"v1,{b64encode(digest).decode()}"
+        return None if "." in headers[_ID_HEADER] else headers[_ID_HEADER]
 
 
 async def load_webhook_signer(gateway: GatewayContext, secret: str) -> BodyHmacSigner | StandardWebhookSigner:

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Header, Query
 from fastapi.responses import StreamingResponse
+from sse_starlette import EventSourceResponse
 
 from warrener.api.data import AffectedCountResponse, EventPage, SubscriptionRequest, SubscriptionView
 from warrener.broker.topology import get_subscription_queue
@@ -79,9 +80,12 @@ async def poll_events(
 
 @router.get("/subscriptions/{name}/stream", summary="Stream a subscription's events", response_class=StreamingResponse)
 async def stream_events(
-    name: NameText, project: ProjectDep, gateway: GatewayDep, after: SequenceNumber | None = None,
+    name: NameText,
+    project: ProjectDep,
+    gateway: GatewayDep,
+    after: SequenceNumber | None = None,
     last_event_id: Annotated[SequenceNumber | None, Header()] = None,
-) -> StreamingResponse:  # fmt: skip
+) -> EventSourceResponse:
     """Stream a subscription's events as server-sent events.
 
     Each event's ID is its offset, so a client can resume the stream with the `Last-Event-ID` header.
@@ -90,4 +94,4 @@ async def stream_events(
     first = await subscriptions.poll_event_page(
         gateway, topic_name, after if last_event_id is None else last_event_id, 0
     )
-    return StreamingResponse(subscriptions.stream_events(gateway, topic_name, first), media_type="text/event-stream")
+    return EventSourceResponse(subscriptions.stream_events(gateway, topic_name, first))
