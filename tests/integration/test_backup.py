@@ -20,8 +20,8 @@ from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
-from warrener.maintenance.backup import create_backup, restore_backup, verify_backup
 from warrener.messages.signing import create_keys
+from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 RNG = Random(1)

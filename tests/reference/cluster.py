@@ -19,7 +19,6 @@ from warrener.api.base import API_PREFIX
 from warrener.broker.base import Delivery
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.events.processor import EventProcessor
 from warrener.messages.base import MessageBody
 from warrener.messages.control import WakeupMessage
 from warrener_services.gateway.app import create_app
@@ -28,6 +27,7 @@ from warrener_services.gateway.middleware.admission_control import RejectionLogg
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.engine import TickEffects
+from warrener_services.scheduler.events.processor import EventProcessor
 
 T = TypeVar("T")
 

@@ -23,8 +23,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
-from warrener.events.consumer_actions import publish_event
-from warrener.events.journal import open_journal
+from warrener.events.journal import open_journal, publish_event
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage

@@ -11,9 +11,9 @@ from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_worker_control_queue
 from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.events.conditions.base import SensorRequest
 from warrener.messages.base import decode, encode
 from warrener.messages.sensors import SensorCheck, SensorCheckRequest, SensorCheckResponse, SensorResult
+from warrener_services.scheduler.events.conditions.base import SensorRequest
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 
 

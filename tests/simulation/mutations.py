@@ -11,9 +11,6 @@ from tests.simulation.broker import SimSubscription
 from tests.simulation.loop import CURRENT_PROCESS
 from warrener.core.errors import StoreUnavailableError
 from warrener.core.task_states import LEASED_STATES, TaskState, Transition
-from warrener.events import consumer, processor
-from warrener.events.conditions import run_windows
-from warrener.events.consumer import PendingBatches
 from warrener.events.journal import EventJournal
 from warrener.messages.reports import ReportBatch
 from warrener.scheduling.run_throttle import RunThrottle
@@ -21,6 +18,9 @@ from warrener.worker import results
 from warrener.worker.protocol.leases import LeaseTracker
 from warrener_services.gateway.events import callbacks
 from warrener_services.scheduler import config, engine
+from warrener_services.scheduler.events import consumer, processor
+from warrener_services.scheduler.events.conditions import run_windows
+from warrener_services.scheduler.events.consumer import PendingBatches
 from warrener_services.scheduler.handlers import claims, commands, reports
 from warrener_services.scheduler.lifecycle import attempt_specs, successors, waits
 from warrener_services.scheduler.loop.tick_loop import TickLoop

@@ -21,7 +21,6 @@ from warrener.core.json_utils import dump_json
 from warrener.db.changes import ChangeSet, CommandChanges
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.events.processor import EventProcessor
 from warrener.messages.control import WakeupMessage
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
@@ -31,6 +30,7 @@ from warrener_services.gateway.app import create_app
 from warrener_services.gateway.middleware.admission_control import RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.routes import circuits, subscriptions
+from warrener_services.scheduler.events.processor import EventProcessor
 
 
 class _CurrentGateway:

@@ -1,11 +1,4 @@
-"""The event processor, which handles data sets, events, waits and the result cache.
+"""The event journal, and the operations on it that the gateway and the scheduler's event processor share.
 
-All decisions are made sequentially, while holding the lock on the event journal.
-
-    scheduler tick ─▶ inbox ──┐            ┌─▶ consumers ─▶ runs, announcements, signals
-                              ├─▶ journal ─┼─▶ waits ─────▶ wakeups ─▶ scheduler tick
-    gateway ──────────────────┘            └─▶ subscriptions
-
-The processor works in passes. Each pass is one transaction with a bounded amount of work, and writes its effects
-together with its journal offset. No essential state is kept in memory, so any service may crash at any time.
+These are data set announcements, circuit breakers, cached results, and the links between deployed workflows.
 """

@@ -19,9 +19,8 @@ from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import ANY_KEY, ConsumerRow, DatasetRow, DeliveryOutcome, TopicLinkRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import DeploymentRow, build_schedule_name
-from warrener.events.consumer import build_dead_letter_alert
 from warrener.events.datasets import update_freshness
-from warrener.events.journal import EventJournal
+from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_source_topic, format_topic, get_display_name, split_data_path
 from warrener.scheduling.retries import parse_duration
 from warrener.scheduling.timetables.schedule import EPSILON

@@ -20,11 +20,13 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from warrener.core.cpu_limit import CpuClock, CpuLimit, stopped_cpu_clock
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import DAY
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.events import CacheStatsRow, DeliveryOutcome, JournalEntryRow
-from warrener.scheduling.alerts import Alert
+from warrener.db.rows.events import CacheStatsRow, ConsumerRow, DeliveryOutcome, JournalEntryRow
+from warrener.events.topics import format_topic, get_display_name
+from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.workflow.spec.data import EVENT_RETENTION
 from warrener.workflow.templates.filters import EvaluationBudget
 
@@ -164,3 +166,24 @@ def append_subscription_events(journal: EventJournal, subscription: str, lines: 
     for first in range(0, len(lines), LINES_PER_ENTRY):
         chunk = lines[first : first + LINES_PER_ENTRY]
         journal.append(subscription, "", "\n".join(chunk), lines=len(chunk), retention=SUBSCRIPTION_RETENTION)
+
+
+def publish_event(journal: EventJournal, project: str, name: str, key: str, event: Json) -> int:
+    """Store an event for the tasks that await it, now or within their `lookback` period. Return its offset."""
+    journal.changed_keys.add((format_topic("event", project, name), key))
+    return journal.append(format_topic("event", project, name), key, dump_json(event))
+
+
+def build_dead_letter_alert(row: ConsumerRow, message: str, *, resolved: bool = False) -> Alert:
+    """Build the single alert that covers all dead letters of a consumer, or its resolution."""
+    name = get_display_name(row.name)
+    command = "events sources" if row.type == "source" else "data triggers"
+    return Alert(
+        AlertKind.DEAD_LETTER,
+        row.name,
+        f"The {row.type} {name} {message}",
+        resolved=resolved,
+        owner=row.owner,
+        project=row.project,
+        suggested_command=f"warrener {command} history {name} --outcome dead --project {row.project}",
+    )

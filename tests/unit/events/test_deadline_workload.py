@@ -18,7 +18,7 @@ from tests.support.scheduler_harness import run_sync
 from warrener.db.base import Transaction
 from warrener.events.datasets import Announcement, announce
 from warrener.events.journal import open_journal
-from warrener.events.processor import EventProcessor
+from warrener_services.scheduler.events.processor import EventProcessor
 
 GRANULES = int(os.environ.get("TEST_GRANULES", "100"))
 DUE = round(GRANULES * 3_000 / 9_225)

@@ -111,8 +111,8 @@ def test_throttle_delays_runs_without_dropping_any(events_harness: EventsHarness
 def test_all_pending_batches_are_processed_when_they_exceed_one_step(
     events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener.events.consumer._DUE_BATCH_LIMIT", 2)
-    monkeypatch.setattr("warrener.events.consumer.ENTRY_BATCH_SIZE", 2)
+    monkeypatch.setattr("warrener_services.scheduler.events.consumer._DUE_BATCH_LIMIT", 2)
+    monkeypatch.setattr("warrener_services.scheduler.events.consumer.ENTRY_BATCH_SIZE", 2)
     triggered(events_harness, datasets="a", batch={"key": "partition", "wait": 5})
     events_harness.client.announce_many({"dataset": f"a/{n % 7}"} for n in range(14))
     events_harness.advance_and_settle(seconds=6)

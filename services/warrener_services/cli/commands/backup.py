@@ -38,7 +38,7 @@ def backup(
     import asyncio
 
     from warrener.config.settings import Settings
-    from warrener.maintenance.backup import create_backup
+    from warrener_services.cli.backup import create_backup
 
     created = asyncio.run(create_backup(Settings.read(), directory.absolute()))
     print_result(
@@ -62,7 +62,7 @@ def restore(
     import asyncio
 
     from warrener.config.settings import Settings
-    from warrener.maintenance.backup import restore_backup, verify_backup
+    from warrener_services.cli.backup import restore_backup, verify_backup
 
     found = verify_backup(directory.absolute())
     summary = {"directory": str(found.directory), "size_bytes": found.size_bytes, "at": found.manifest["at"]}

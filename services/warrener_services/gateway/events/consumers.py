@@ -23,9 +23,8 @@ from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import ConsumerRow, DeliveryOutcome
 from warrener.db.rows.schedules import build_schedule_name
-from warrener.events.consumer import build_dead_letter_alert
 from warrener.events.graph import link_source
-from warrener.events.journal import EventJournal
+from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_source_topic, format_topic, get_display_name
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.schedule import validate_templated_params

@@ -25,10 +25,10 @@ from warrener.core.errors import (
     OverloadedError,
     UnavailableError,
 )
-from warrener.events.consumer_actions import serialize_event
 from warrener.events.journal import EventJournal
 from warrener.events.topics import compute_short_digest, format_source_topic, get_display_name
 from warrener.runtime.messaging import consume_forever
+from warrener.workflow.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.consumers import get_consumer
 from warrener_services.gateway.events.webhook_signatures import SIGNATURE_HEADERS, load_webhook_signer
@@ -103,9 +103,15 @@ def _append_events(name: str, events: Sequence[RawEvent], backlog: int, journal:
     )
     for key, item in zip(keys, events, strict=True):
         if not key or key not in existing:
-            existing[key] = journal.append(name, key, serialize_event(item.body, _filter_headers(item.headers)))
+            existing[key] = journal.append(name, key, _serialize_event(item.body, _filter_headers(item.headers)))
         offsets.append(existing[key])
     return StoredEventsResponse(offsets=offsets, new=journal.offset - first)
+
+
+def _serialize_event(raw: bytes, headers: Mapping[str, str]) -> str:
+    """Serialize an event for the journal, preserving its bytes. An event too large for any source is truncated."""
+    body = {"raw": raw[:MAX_EVENT_BYTES].decode(errors="surrogateescape"), "headers": dict(headers)}
+    return json.dumps({**body, "size_bytes": len(raw)} if len(raw) > MAX_EVENT_BYTES else body)
 
 
 def _build_event_key(topic: str, event_id: str) -> str:

@@ -33,7 +33,7 @@ from warrener.core.field_types import SanitizeForStorage, SequenceNumber
 from warrener.core.validation import Problem, format_problems
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DeliveryOutcome
-from warrener.events import consumer_actions
+from warrener.events.journal import publish_event
 from warrener.messages.base import NameText
 from warrener.workflow.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
@@ -103,7 +103,7 @@ async def signal(request: SignalRequest, project: ProjectDep, gateway: GatewayDe
     """
     event = callbacks.validate_output_json(request.event, "event")
     offset = await gateway.write_journal(
-        lambda journal: consumer_actions.publish_event(journal, project, request.name, request.key or "", event)
+        lambda journal: publish_event(journal, project, request.name, request.key or "", event)
     )
     return StoredEventsResponse(offsets=[offset], new=1)
 

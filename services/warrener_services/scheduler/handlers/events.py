@@ -19,10 +19,10 @@ from warrener.core.kinds import MAX_OUTPUT_BYTES
 from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, TaskState, Transition, WaitType
 from warrener.db.rows.events import ANY_KEY, EVENT_PROCESSOR_SHARD, InboxItemType, WakeReason, WakeupRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.conditions.run_windows import get_time_key
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
 from warrener.messages.control import WakeupMessage
 from warrener.scheduling.wait_state import CacheHit
+from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
 from warrener_services.scheduler.lifecycle.successors import start_task

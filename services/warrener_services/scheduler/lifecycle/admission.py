@@ -41,7 +41,6 @@ from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow
 from warrener.db.rows.tasks import has_active_child_run
-from warrener.events.conditions.run_windows import get_time_key
 from warrener.scheduling.graph import find_downstream
 from warrener.scheduling.limits import check_limit_uses
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
@@ -49,6 +48,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import format_concurrency_full, get_concurrency_rejection
 from warrener.workflow.spec.schedule import try_load_schedule
 from warrener.workflow.spec.triggers import find_data_references
+from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 

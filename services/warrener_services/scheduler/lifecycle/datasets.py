@@ -16,11 +16,11 @@ from warrener.core.json_utils import dump_json
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
 from warrener.db.rows.events import ANY_KEY, InboxItemType
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.rendering import render_announcement, render_line
 from warrener.events.topics import format_task_key, split_data_path
 from warrener.workflow.planning.unresolved_spec import build_context, parse_unresolved_spec
 from warrener.workflow.templates.compiler import compile_template
 from warrener.workflow.templates.filters import RenderBudget
+from warrener_services.scheduler.events.rendering import render_announcement, render_line
 from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -17,7 +17,6 @@ from warrener.core.task_states import TaskState, Transition, WaitType
 from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.rendering import compute_cache_key, describe_conditions, render_conditions
 from warrener.events.topics import (
     compute_short_digest,
     format_task_key,
@@ -27,6 +26,7 @@ from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, parse_limit_uses
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, AwaitRecord
 from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec, resolve_spec
 from warrener.workflow.templates.filters import RenderBudget
+from warrener_services.scheduler.events.rendering import compute_cache_key, describe_conditions, render_conditions
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_DEFER_TOKENS = 20

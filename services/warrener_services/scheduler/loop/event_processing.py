@@ -15,8 +15,6 @@ from warrener.core.ids import new_token
 from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Store
-from warrener.events.conditions.base import SensorRequest
-from warrener.events.processor import EventProcessor
 from warrener.external.base import validate_output
 from warrener.messages.base import decode, encode
 from warrener.messages.control import WakeupMessage
@@ -31,6 +29,8 @@ from warrener.runtime.messaging import request_reply
 from warrener.runtime.supervision import run_with_restarts
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import SchedulerEngine
+from warrener_services.scheduler.events.conditions.base import SensorRequest
+from warrener_services.scheduler.events.processor import EventProcessor
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 
 _STEP_INTERVAL_S = 1.0

@@ -23,11 +23,6 @@ from warrener.core.task_states import WaitType
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.events import InboxItemRow, InboxItemType, WaitInterestRow, WaitRow, WakeReason
 from warrener.events.circuits import close_circuit, grant_probe, record_failure
-from warrener.events.conditions.base import ConditionResult, SensorCache, SensorRequest
-from warrener.events.conditions.events import EXPECTED_TOPIC_PREFIX
-from warrener.events.conditions.sensors import SENSOR_TOPIC, build_cancel_progress
-from warrener.events.consumer import EventConsumer
-from warrener.events.consumer_actions import RunFactoryState
 from warrener.events.datasets import Announcement, alert_stale_datasets, announce
 from warrener.events.journal import (
     TIME_SLICE_S,
@@ -39,10 +34,15 @@ from warrener.events.journal import (
 )
 from warrener.events.result_cache import finish_leader, release_leader
 from warrener.events.topics import EVENT_WAIT_TYPES
-from warrener.events.wait_changes import WaitChangeSet
-from warrener.events.waits import check_waits, end_wait
 from warrener.messages.sensors import SensorResult
 from warrener.scheduling.alerts import Alert, AlertKind
+from warrener_services.scheduler.events.conditions.base import ConditionResult, SensorCache, SensorRequest
+from warrener_services.scheduler.events.conditions.events import EXPECTED_TOPIC_PREFIX
+from warrener_services.scheduler.events.conditions.sensors import SENSOR_TOPIC, build_cancel_progress
+from warrener_services.scheduler.events.consumer import EventConsumer
+from warrener_services.scheduler.events.consumer_actions import RunFactoryState
+from warrener_services.scheduler.events.wait_changes import WaitChangeSet
+from warrener_services.scheduler.events.waits import check_waits, end_wait
 
 _TASK_ITEM_TYPES = (InboxItemType.STOP, InboxItemType.TASK_ENDED, InboxItemType.RESULT_COMPUTED, InboxItemType.RELEASED)
 

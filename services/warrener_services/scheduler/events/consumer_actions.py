@@ -27,8 +27,7 @@ from warrener.db.rows.events import ConsumerRow, DatasetReadRow, DeliveryOutcome
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.events.datasets import Announcement, announce
-from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
-from warrener.events.rendering import render_announcement, render_line, wrap_template_errors
+from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, publish_event
 from warrener.events.topics import format_topic, get_display_name
 from warrener.external.base import DataAnnounced, ExternalAdapter, JobEnded
 from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
@@ -38,9 +37,9 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import RunQuotaTracker, SubmissionPlanner
 from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
 from warrener.workflow.spec.secrets import validate_secret_params
-from warrener.workflow.spec.triggers import MAX_EVENT_BYTES
 from warrener.workflow.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
+from warrener_services.scheduler.events.rendering import render_announcement, render_line, wrap_template_errors
 
 
 class ParsedEntry(NamedTuple):
@@ -70,12 +69,6 @@ class ParsedEntry(NamedTuple):
     def version(self) -> int | None:
         """The offset of the data set version that the entry announces, or None if the entry is not an announcement."""
         return self.context["announcement"]["offset"] if "announcement" in self.context else None
-
-
-def serialize_event(raw: bytes, headers: Mapping[str, str]) -> str:
-    """Serialize an event for the journal, preserving its bytes. An event too large for any source is truncated."""
-    body = {"raw": raw[:MAX_EVENT_BYTES].decode(errors="surrogateescape"), "headers": dict(headers)}
-    return json.dumps({**body, "size_bytes": len(raw)} if len(raw) > MAX_EVENT_BYTES else body)
 
 
 def parse_entry(rule: Mapping[str, Json], entry: JournalEntryRow, eval_budget: EvaluationBudget) -> ParsedEntry | None:
@@ -338,9 +331,3 @@ def _collect_notifications(adapter: type[ExternalAdapter], event: Json) -> list[
     ):
         raise ValueError(f"expected at most {_MAX_NOTIFICATIONS:,} notifications, each a JobEnded or a DataAnnounced")
     return found
-
-
-def publish_event(journal: EventJournal, project: str, name: str, key: str, event: Json) -> int:
-    """Store an event for the tasks that await it, now or within their `lookback` period. Return its offset."""
-    journal.changed_keys.add((format_topic("event", project, name), key))
-    return journal.append(format_topic("event", project, name), key, dump_json(event))

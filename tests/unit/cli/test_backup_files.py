@@ -9,8 +9,8 @@ import pytest
 
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError
 from warrener.fs.code_package import IGNORE_FILE, build_package
-from warrener.maintenance.backup import verify_backup
 from warrener.messages.signing import read_submit_key
+from warrener_services.cli.backup import verify_backup
 
 EMPTY_MANIFEST = json.dumps({"format": 1, "files": {}})
 

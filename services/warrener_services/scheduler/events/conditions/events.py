@@ -12,13 +12,19 @@ from functools import partial
 from warrener.core.json_utils import dump_json
 from warrener.core.timezones import SECOND, format_timestamp
 from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, DatasetVersionRow, JournalEntryRow, WaitRow, WakeReason
-from warrener.events.conditions.base import MAX_INTEREST_KEYS, CheckContext, ConditionResult, JsonObject, format_names
 from warrener.events.datasets import serialize_version
-from warrener.events.rendering import wrap_template_errors
 from warrener.events.topics import format_topic, split_data_path
 from warrener.scheduling.partitions import rank_version_state
 from warrener.workflow.templates.compiler import evaluate_condition
 from warrener.workflow.templates.filters import RenderBudget
+from warrener_services.scheduler.events.conditions.base import (
+    MAX_INTEREST_KEYS,
+    CheckContext,
+    ConditionResult,
+    JsonObject,
+    format_names,
+)
+from warrener_services.scheduler.events.rendering import wrap_template_errors
 
 _PAGE_SIZE = 200
 _MAX_EXCERPT_LENGTH = 100

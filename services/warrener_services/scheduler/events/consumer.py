@@ -18,18 +18,17 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import ConsumerRow, DeliveryOutcome, DeliveryRow, JournalEntryRow, PendingBatchRow
-from warrener.events.consumer_actions import (
+from warrener.events.journal import EventJournal, build_dead_letter_alert
+from warrener.scheduling.alerts import to_single_line
+from warrener.scheduling.partitions import rank_version_state
+from warrener.workflow.spec.triggers import get_quorum
+from warrener_services.scheduler.events.consumer_actions import (
     BLOCKED_BY_LAST_RUN,
     ConsumerActions,
     ParsedEntry,
     RunFactoryState,
     parse_entry,
 )
-from warrener.events.journal import EventJournal
-from warrener.events.topics import get_display_name
-from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
-from warrener.scheduling.partitions import rank_version_state
-from warrener.workflow.spec.triggers import get_quorum
 
 _DUE_BATCH_LIMIT = 500
 
@@ -432,21 +431,6 @@ class EventConsumer:
             elif key is None and parsed.key in self._originals and self._originals[parsed.key].offset == offset:
                 # A dead letter has had no effect, so the next copy of the event is not a duplicate.
                 del self._originals[parsed.key]
-
-
-def build_dead_letter_alert(row: ConsumerRow, message: str, *, resolved: bool = False) -> Alert:
-    """Build the single alert that covers all dead letters of a consumer, or its resolution."""
-    name = get_display_name(row.name)
-    command = "events sources" if row.type == "source" else "data triggers"
-    return Alert(
-        AlertKind.DEAD_LETTER,
-        row.name,
-        f"The {row.type} {name} {message}",
-        resolved=resolved,
-        owner=row.owner,
-        project=row.project,
-        suggested_command=f"warrener {command} history {name} --outcome dead --project {row.project}",
-    )
 
 
 def _list_offsets(group: Iterable[ParsedEntry]) -> list[int]:

@@ -27,15 +27,21 @@ from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import SECOND, format_timestamp
 from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, TimedRun, WaitRow, WakeReason
 from warrener.db.rows.schedules import BackfillRow, OccurrenceRow, OccurrenceState, ScheduleRow, build_schedule_name
-from warrener.events.conditions.base import MAX_INTEREST_KEYS, CheckContext, ConditionResult, JsonObject, format_names
 from warrener.events.graph import find_shortest_cycle
 from warrener.events.journal import EventJournal
 from warrener.events.topics import format_topic
-from warrener.events.wait_changes import list_open_waits
 from warrener.scheduling.timetables.schedule import EPSILON, NEVER_DUE
 from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, TimeWindow, parse_window
 from warrener.workflow.planning.graph import format_cycle
 from warrener.workflow.spec.schedule import load_schedule
+from warrener_services.scheduler.events.conditions.base import (
+    MAX_INTEREST_KEYS,
+    CheckContext,
+    ConditionResult,
+    JsonObject,
+    format_names,
+)
+from warrener_services.scheduler.events.wait_changes import list_open_waits
 
 _BEFORE_FIRST, _EXPECTED, _SKIPPED, _PURGED = "before the first run", "expected", "skipped", "outcome purged"
 _RESTARTING = "about to run again"

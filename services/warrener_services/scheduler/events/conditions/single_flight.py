@@ -21,9 +21,9 @@ from warrener.core.ids import TaskRef, get_run_shard
 from warrener.core.task_states import TaskState, WaitType
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import INHERITANCE_TOPIC, CacheEntryRow, WaitRow, WakeReason, WakeupRow
-from warrener.events.conditions.base import CheckContext, ConditionResult, JsonObject
 from warrener.events.journal import EventJournal
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_wait_name
+from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult, JsonObject
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
 """The range of a follower's wait for an idle leader. The wait doubles each time the follower has itself handed over."""

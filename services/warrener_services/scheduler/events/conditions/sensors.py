@@ -21,11 +21,11 @@ from warrener.core.kinds import TaskKind
 from warrener.core.timezones import SECOND, format_timestamp
 from warrener.db.rows.events import WaitRow, WakeReason
 from warrener.events.circuits import CIRCUIT_TOPIC, grant_probe
-from warrener.events.conditions.base import CheckContext, ConditionResult, JsonObject, SensorRequest
 from warrener.events.topics import compute_short_digest, format_deferred_topic, format_topic
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
 from warrener.scheduling.retries import format_duration
+from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult, JsonObject, SensorRequest
 
 SENSOR_TOPIC = "sensor"
 """The topic through which waits are notified of sensor results."""

@@ -11,15 +11,15 @@ from warrener.core.ids import get_run_shard
 from warrener.core.json_utils import dump_json
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import INHERITANCE_TOPIC, DatasetReadRow, WaitRow, WakeReason, WakeupRow
-from warrener.events.conditions.base import CheckContext, ConditionResult, JsonObject, SensorCache
-from warrener.events.conditions.events import check_events, check_partitions
-from warrener.events.conditions.run_windows import check_run_window
-from warrener.events.conditions.sensors import check_deferred_result, check_sensor
-from warrener.events.conditions.single_flight import check_cache
 from warrener.events.journal import EventJournal
-from warrener.events.wait_changes import WaitChangeSet
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener.scheduling.retries import format_duration
+from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult, JsonObject, SensorCache
+from warrener_services.scheduler.events.conditions.events import check_events, check_partitions
+from warrener_services.scheduler.events.conditions.run_windows import check_run_window
+from warrener_services.scheduler.events.conditions.sensors import check_deferred_result, check_sensor
+from warrener_services.scheduler.events.conditions.single_flight import check_cache
+from warrener_services.scheduler.events.wait_changes import WaitChangeSet
 
 _CONDITION_CHECKERS: Mapping[str, Callable[[CheckContext, WaitRow, JsonObject, JsonObject], ConditionResult]] = {
     "workflow": check_run_window, "dataset": check_partitions, "event": check_events, "file": check_sensor,
