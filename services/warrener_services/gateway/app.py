@@ -50,6 +50,7 @@ from warrener_services.gateway.middleware.request_guard import (
 )
 from warrener_services.gateway.request_errors import MalformedRequestError, build_request_error
 from warrener_services.gateway.routes import (
+    admin_files,
     alerts,
     cache,
     circuits,
@@ -64,18 +65,15 @@ from warrener_services.gateway.routes import (
     run_commands,
     runs,
     schedules,
-    scheduling_policy,
     subscriptions,
     suspensions,
     system,
-    targets,
-    task_lists,
     tasks,
 )
 from warrener_services.gateway.routes.alerts import ListAlertsRequest
 from warrener_services.gateway.routes.dependencies import get_caller
 from warrener_services.gateway.routes.runs import ListRunsRequest
-from warrener_services.gateway.routes.task_lists import ListTasksRequest
+from warrener_services.gateway.routes.tasks import ListTasksRequest
 
 log = structlog.get_logger(__name__)
 
@@ -167,7 +165,6 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         runs,
         run_commands,
         revisions,
-        task_lists,
         tasks,
         dead_letters,
         alerts,
@@ -175,8 +172,7 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         suspensions,
         limits,
         config,
-        scheduling_policy,
-        targets,
+        admin_files,
         schedules,
         code_packages,
         mailboxes,

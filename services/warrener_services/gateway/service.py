@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, cast
 
 import structlog
@@ -17,16 +18,23 @@ import uvicorn
 
 from warrener.broker.base import Delivery, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_event_queue
+from warrener.core.errors import UnavailableError
 from warrener.core.ids import new_token
+from warrener.core.json_utils import parse_json_object
+from warrener.db.base import Transaction
+from warrener.events.journal import MAX_SUBSCRIPTIONS
+from warrener.events.topics import get_display_name
 from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
 from warrener.messages.events import EventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.supervision import run_with_restarts
+from warrener.workflow.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.events.supervisor import supervise_event_streams
+from warrener_services.gateway.events.ingestion import consume_source
+from warrener_services.gateway.events.subscriptions import push_forever
 from warrener_services.gateway.middleware.admission_control import MAX_CONNECTIONS
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.connections import ConnectionTracker
@@ -34,6 +42,7 @@ from warrener_services.gateway.middleware.connections import ConnectionTracker
 log = structlog.get_logger(__name__)
 
 _PREFETCH = 500
+_REFRESH_INTERVAL_S = 2.0
 
 
 async def serve(
@@ -49,7 +58,7 @@ async def serve(
         tasks.create_task(gateway.publish_wakeups())
         tasks.create_task(run_with_restarts("status update consumer", lambda: _consume_status_updates(gateway)))
         tasks.create_task(run_with_restarts("run event consumer", lambda: _consume_run_events(gateway)))
-        tasks.create_task(run_with_restarts("event ingestion and delivery", lambda: supervise_event_streams(gateway)))
+        tasks.create_task(run_with_restarts("event ingestion and delivery", lambda: _supervise_event_streams(gateway)))
         await _serve_until_cancelled(gateway, server, sock)
 
 
@@ -135,3 +144,32 @@ async def _consume_run_events(gateway: GatewayContext) -> None:
 
     queue = get_event_queue(gateway.name, "runs", "tasks")
     await consume_forever(gateway.broker, [queue], handle_batch, rng=gateway.rng, prefetch=_PREFETCH)
+
+
+async def _supervise_event_streams(gateway: GatewayContext) -> None:
+    """Run a background task for each event source and each push subscription in the database, until cancelled."""
+    running: dict[str, asyncio.Task[None]] = {}
+    async with asyncio.TaskGroup() as tasks:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_REFRESH_INTERVAL_S):
+                    await gateway.streams.changed.wait()
+            gateway.streams.changed.clear()
+            with suppress(UnavailableError):
+                desired = await gateway.read(partial(_list_stream_tasks, gateway))
+                for name in running.keys() - desired.keys():
+                    running.pop(name).cancel()
+                for name in sorted(desired.keys() - running.keys()):
+                    running[name] = tasks.create_task(run_with_restarts(name, desired[name]))
+
+
+def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:
+    sources, subscriptions = (
+        tx.events.consumers.find(MAX_SOURCES, type="source"),
+        tx.events.subscriptions.find(MAX_SUBSCRIPTIONS),
+    )
+    pushed = (row for row in subscriptions if parse_json_object(row.rule).keys() & {"webhook", "amqp"})
+    return {
+        **{row.name: partial(consume_source, gateway, get_display_name(row.name)) for row in sources},
+        **{row.name: partial(push_forever, gateway, row.name) for row in pushed},
+    }

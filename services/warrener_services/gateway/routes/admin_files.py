@@ -1,19 +1,139 @@
-"""Helpers for the routes that store new versions of the targets file and the scheduling policy."""
+"""Routes for the targets file and the scheduling policy, and for predicting how a run would execute under them."""
 
 from __future__ import annotations
 
+import asyncio
 import json
 from datetime import datetime
 from typing import Any
 
-from warrener.api.admin import ApplyFileRequest
-from warrener.core.errors import ConflictError
+from fastapi import APIRouter
+
+from warrener.api.admin import AdminFileView, ApplyFileRequest, PlanView, SchedulingPolicyView, TargetsView
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import SubmitRequest
+from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import dump_json
+from warrener.db.base import Transaction
 from warrener.db.queries.configuration import ConfigFileQueries
+from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.configuration import ConfigFileRow
+from warrener.db.rows.limits import LimitRow
+from warrener.scheduling.alerts import AlertKind
+from warrener.scheduling.limits import QUOTA_PREFIX, check_limit_uses
+from warrener.workflow import targets_config
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
+from warrener.workflow.templates.compiler import estimate_parse_time_s
+from warrener_services.gateway.admission import find_policy_violations, find_unplaceable_tasks, validate_submission
+from warrener_services.gateway.context import PROPAGATION_DELAY_S
+from warrener_services.gateway.explain.placement import list_fair_share_views
+from warrener_services.gateway.explain.plans import build_plan_view
+from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.queries.workers import build_suspension_view
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+
+router = APIRouter()
+
+_MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 
-def add_file_version(versions: ConfigFileQueries, name: str, request: ApplyFileRequest, now: datetime) -> ConfigFileRow:
+@router.get("/targets", tags=["targets"], summary="Get the targets file")
+async def get_targets(gateway: GatewayDep) -> TargetsView:
+    """Return the current targets file. Its version is 0 if no file has been applied yet."""
+    now = gateway.clock.now()
+    row, suspensions = await gateway.read(lambda tx: (tx.targets.get_latest(), tx.suspensions.load(now).list_all()))
+    paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
+    return TargetsView(**_get_file_view_fields(row), paused=paused)
+
+
+@router.put("/targets", tags=["targets"], summary="Replace the targets file")
+async def apply_targets(request: ApplyFileRequest, gateway: GatewayDep) -> TargetsView:
+    """Replace the targets file. The response is sent once the file is committed.
+
+    The new file applies only to runs that are planned afterwards. `after` must be the version that the file replaces.
+    If someone else has applied another version in the meantime, nothing is changed.
+    """
+    targets_config.parse_targets_config(request.file)
+    found = await gateway.write(lambda tx: _add_file_version(tx.targets, "targets", request, gateway.clock.now()))
+    gateway.invalidate_admin_files()
+    return TargetsView(**_get_file_view_fields(found))
+
+
+@router.get("/scheduling-policy", tags=["scheduling policy"], summary="Get the scheduling policy")
+async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
+    """Return the current scheduling policy, the largest fair-share usages, and everything that is paused or drained."""
+    now, policy = gateway.clock.now(), (await gateway.get_admin_files()).scheduling
+
+    def read(tx: Transaction) -> SchedulingPolicyView:
+        shares, paused = (
+            list_fair_share_views(tx, policy, now)[:MAX_PAGE_SIZE],
+            build_views(tx.suspensions.load(now).list_all(), build_suspension_view),
+        )
+        alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
+        broken = sorted({row.alert.subject for row in alerts if row.resolved_at is None})
+        return SchedulingPolicyView(
+            **_get_file_view_fields(tx.scheduling.get_latest()), shares=shares, paused=paused, broken_reserves=broken
+        )
+
+    return await gateway.read(read)
+
+
+@router.put("/scheduling-policy", tags=["scheduling policy"], summary="Replace the scheduling policy")
+async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep) -> AdminFileView:
+    """Replace the scheduling policy.
+
+    The response is sent once the policy is committed and the schedulers have had time to read it. Classes and rules
+    apply only to runs that are planned afterwards. Fair shares, reserves and `low_priority_share` apply to all runs.
+    """
+    bounds, now = (file := parse_scheduling_policy(request.file)).quota_limits, gateway.clock.now()
+
+    def write(tx: Transaction) -> ConfigFileRow:
+        known = tx.limits.get_maximums()
+        problems = [
+            f"classes.{name}.limits: {message}"
+            for name, task_class in file.classes.items()
+            for message in check_limit_uses([limit.to_use() for limit in task_class.limits], known)
+        ]
+        if problems:
+            raise InvalidWorkflowError(problems)
+        for name in (name for name in known if name.startswith(QUOTA_PREFIX) and name not in bounds):
+            tx.limits.remove(name)
+        for name in (name for name in bounds if known.get(name) != bounds[name]):
+            tx.limits.set(LimitRow(name, bounds[name], request.by, "max_running in the scheduling policy", now))
+        return _add_file_version(tx.scheduling, "scheduling", request, now)
+
+    found = await gateway.write(write)
+    gateway.invalidate_admin_files()
+    await asyncio.sleep(PROPAGATION_DELAY_S)
+    return AdminFileView(**_get_file_view_fields(found))
+
+
+@router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
+async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
+    """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
+    submission = await validate_submission(gateway, caller, request.model_dump_json(exclude_unset=True).encode())
+    if violations := await find_policy_violations(gateway, submission):
+        raise InvalidWorkflowError(violations)
+    text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
+    if len(text) > _MAX_PLAN_CHARS or estimate_parse_time_s(text) > 1:
+        raise ConflictError("the workflow would be accepted, but it is too large to predict its execution")
+    definition = await asyncio.to_thread(WorkflowDefinition.load_stored, text)
+    planned = await asyncio.to_thread(
+        lambda: targets_config.apply_targets(
+            apply_task_classes(definition.plan(json.loads(run.params), run=get_run_context(run)), files.scheduling),
+            files.targets,
+        )
+    )
+    create_explainer = await gateway.get_explainer_factory()
+    warnings = await find_unplaceable_tasks(gateway, submission)
+    return await gateway.read(lambda tx: build_plan_view(create_explainer(tx), definition, planned, run, warnings))
+
+
+def _add_file_version(
+    versions: ConfigFileQueries, name: str, request: ApplyFileRequest, now: datetime
+) -> ConfigFileRow:
     """Store a validated file as the next version. Raise `ConflictError` if it is not based on the latest version."""
     row, newest = ConfigFileRow(request.after + 1, dump_json(request.file), request.by, now), versions.get_latest()
     if newest is not None and (newest.version, newest.text) == (row.version, row.text):
@@ -26,7 +146,7 @@ def add_file_version(versions: ConfigFileQueries, name: str, request: ApplyFileR
     return row
 
 
-def get_file_view_fields(row: ConfigFileRow | None) -> dict[str, Any]:
+def _get_file_view_fields(row: ConfigFileRow | None) -> dict[str, Any]:
     """Return the fields of the API view for a file version, or for version 0 if there is none."""
     if row is None:
         return {"version": 0}

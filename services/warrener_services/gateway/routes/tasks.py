@@ -1,4 +1,4 @@
-"""Routes for a single task: its details, its logs, and the reason why it is waiting."""
+"""Routes to list and count a run's tasks, and to get a task's details, its logs and the reason why it is waiting."""
 
 from __future__ import annotations
 
@@ -6,16 +6,26 @@ from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
+from pydantic import Field
 from starlette.convertors import PathConvertor, register_url_convertor
 
-from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.tasks import FullLogPageView, LogChunkView, LogPage, TaskDetailView, TaskExplanationView
+from warrener.api.base import MAX_PAGE_SIZE, RequestModel
+from warrener.api.tasks import (
+    FullLogPageView,
+    LogChunkView,
+    LogPage,
+    TaskDetailView,
+    TaskExplanationView,
+    TaskGroupPage,
+    TaskPage,
+)
 from warrener.core.errors import NotFoundError
-from warrener.core.field_types import MAX_INT32
+from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import ITEM_NAME_PATTERN, TaskRef
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.diagnostics import LogChunkRow
+from warrener.db.rows.tasks import TaskFilter
 from warrener_services.gateway.explain.blocked_tasks import find_pending_map
 from warrener_services.gateway.explain.tasks import explain_tasks
 from warrener_services.gateway.full_logs import fetch_full_log_page
@@ -25,7 +35,7 @@ from warrener_services.gateway.queries.runs import (
     find_task,
     find_task_with_upstream,
 )
-from warrener_services.gateway.queries.tasks import get_attempt_spec
+from warrener_services.gateway.queries.tasks import build_group_page, build_task_page, get_attempt_spec
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam
 
 
@@ -36,7 +46,7 @@ class _TaskNameConvertor(PathConvertor):
 
 
 register_url_convertor("task", _TaskNameConvertor())
-router = APIRouter(prefix="/runs/{run}/tasks/{name:task}", tags=["tasks"])
+router = APIRouter(prefix="/runs/{run}", tags=["tasks"])
 
 _DEFAULT_LOG_CHUNKS = 200
 
@@ -45,7 +55,42 @@ AttemptParam = Annotated[
 ]
 
 
-@router.get("", summary="Get a task with its output and attempts")
+class ListTasksRequest(RequestModel):
+    """The filters for listing tasks."""
+
+    group: Annotated[str, Field(max_length=1_000), SanitizeForStorage] = Field(
+        default="", description="Only tasks of this group, or items of this map."
+    )
+    state: list[TaskState] = Field(default=[], description="Only tasks in one of these states.")
+    after: int | None = Field(
+        default=None, ge=0, le=MAX_INT32, description="The pagination cursor. Pass `next` from the previous page."
+    )
+    since: str | None = Field(
+        default=None,
+        description="Only tasks that have changed since this cursor. "
+        "Pass `changed` from the first page of an earlier listing.",
+    )
+    limit: int = Field(default=100, ge=1, le=MAX_PAGE_SIZE)
+
+
+@router.get("/tasks", summary="List the tasks of a run")
+async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query()], gateway: GatewayDep) -> TaskPage:
+    """List one page of a run's tasks, including `for_each` items, ordered by task number.
+
+    If `since` is given, status 409 means that the changes are no longer known, and that the client must read all tasks
+    again.
+    """
+    filters = TaskFilter(request.group, frozenset(request.state), request.after, limit=request.limit)
+    return await gateway.read(lambda tx: build_task_page(tx, find_run(tx, run).id, filters, request.since))
+
+
+@router.get("/groups", summary="Count the tasks of a run by group and state")
+async def list_groups(run: RunIdParam, gateway: GatewayDep) -> TaskGroupPage:
+    """Return the task counts by state for the whole run, then for each group and for each `for_each` task's items."""
+    return await gateway.read(lambda tx: build_group_page(tx, find_run(tx, run).id))
+
+
+@router.get("/tasks/{name:task}", summary="Get a task with its output and attempts")
 async def get_task(
     run: RunIdParam,
     name: TaskNameParam,
@@ -64,7 +109,7 @@ async def get_task(
     return await gateway.read(read)
 
 
-@router.get("/explanation", summary="Explain why a task is waiting")
+@router.get("/tasks/{name:task}/explanation", summary="Explain why a task is waiting")
 async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep) -> TaskExplanationView:
     """Explain why the task is waiting, and what would let it proceed."""
     create_explainer = await gateway.get_explainer_factory()
@@ -82,7 +127,7 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
     return await gateway.read(read)
 
 
-@router.get("/logs", summary="Read the log of a task")
+@router.get("/tasks/{name:task}/logs", summary="Read the log of a task")
 async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
     run: RunIdParam,
     name: TaskNameParam,
@@ -121,7 +166,7 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
     return await gateway.read(read)
 
 
-@router.get("/logs/full", summary="Read a job's full log from its site")
+@router.get("/tasks/{name:task}/logs/full", summary="Read a job's full log from its site")
 async def get_full_log_page(
     run: RunIdParam,
     name: TaskNameParam,

@@ -14,7 +14,7 @@ from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes.scheduling_policy import get_scheduling_policy
+from warrener_services.gateway.routes.admin_files import get_scheduling_policy
 
 
 def test_every_priority_gets_minimum_share_of_starts_under_urgent_load() -> None:
