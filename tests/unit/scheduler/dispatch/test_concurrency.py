@@ -37,7 +37,8 @@ def test_runs_with_same_key_execute_sequentially_including_finally_tasks(
     cluster.run_for(50)
     assert "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs) == ends
     assert all(
-        one.ends_s <= then.at_s and one.dispatch.run <= then.dispatch.run for one, then in pairwise(cluster.starts)
+        one.ends_s <= then.at_s and runs.index(one.dispatch.run) <= runs.index(then.dispatch.run)
+        for one, then in pairwise(cluster.starts)
     )
 
 
