@@ -79,7 +79,8 @@ class WorkflowSemanticsChecker:
                     if task.state is not wanted:
                         self._violate(f"the task {run}/{task.name} is {task.state} after a {subject}")
         for run, name in self._named["add"]:
-            if name not in own[run] or name not in self._get_definition(run)["tasks"]:
+            # A run that waits for admission has no tasks yet, so only its definition can have the new one.
+            if (own[run] and name not in own[run]) or name not in self._get_definition(run)["tasks"]:
                 self._violate(f"a person added {name} to the run {run}, which does not have it")
 
     def _record_param_change(self, own: dict[str, TaskSnapshot], value: int) -> None:
