@@ -10,6 +10,7 @@ from typing import Any, Literal
 import yaml
 from pydantic.json_schema import models_json_schema
 
+from generators.message_types import MESSAGE_TYPES
 from warrener.broker import topology as messages_topology
 from warrener.broker.base import QueueDeclaration
 from warrener.broker.rabbitmq import topology
@@ -25,7 +26,6 @@ from warrener.messages.control import (
 from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, SchedulerReply
 from warrener.messages.events import AlertMessage, EventBatch
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
-from warrener.messages.registry import MESSAGE_TYPES
 from warrener.messages.reports import ClaimBatch, FullLogPage, FullLogRequest, LogBatch, ReportBatch
 from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage

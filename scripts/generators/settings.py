@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from generators.base import replace_section
-from warrener.config.reference import SETTING_GROUPS, format_default, get_descriptions, list_setting_names
+from warrener_services.cli.settings_reference import (
+    SETTING_GROUPS,
+    format_default,
+    get_descriptions,
+    list_setting_names,
+)
 
 FILE = "operating/settings.md"
 

@@ -10,10 +10,11 @@ import pytest
 
 from tests.simulation.executors import SimSpool
 from tests.simulation.faults import FaultRates
+from tests.support.spool import MemorySpool
 from tests.support.worker_harness import FakeScheduler, make_spooled_report
 from warrener.messages.dispatches import SlotLimit
 from warrener.messages.heartbeats import EndedInstance
-from warrener.worker.persistence.spool import DirectorySpool, MemorySpool, WorkerStorage
+from warrener.worker.persistence.spool import DirectorySpool, WorkerStorage
 
 Again = Callable[[], WorkerStorage]
 

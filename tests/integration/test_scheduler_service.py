@@ -19,6 +19,7 @@ from structlog.testing import capture_logs
 
 from tests.support.scheduler_harness import FakeWorker, call, job
 from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.spool import MemorySpool
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import ScriptedExecutor, run_forever
 from warrener.broker import topology
@@ -46,7 +47,6 @@ from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner
 from warrener.messages.submissions import RunSubmission, SubmitMessage, SubmitReply
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.persistence.spool import MemorySpool
 from warrener.worker.service import WorkerService
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.config import SchedulerConfig

@@ -17,13 +17,14 @@ from tests.simulation.faults import FaultRates
 from tests.simulation.loop import CURRENT_PROCESS, SimLoop, SimProcess
 from tests.simulation.trace import Trace
 from tests.support.random_workflows import make_item_page
+from tests.support.spool import MemorySpool
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import Assignment
-from warrener.worker.persistence.spool import MemorySpool, SpoolEntry
+from warrener.worker.persistence.spool import SpoolEntry
 
 FAILING_EXIT, CONTINUE_EXIT = 3, 85
 

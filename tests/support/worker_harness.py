@@ -15,6 +15,7 @@ from typing import Any, Self
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from tests.support.event_loop import InlineExecutorLoop
+from tests.support.spool import MemorySpool
 from warrener.broker import topology
 from warrener.broker.base import Delivery, Message
 from warrener.broker.memory import MemoryBroker, MemoryQueue
@@ -38,7 +39,7 @@ from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner
 from warrener.worker.executor import Assignment
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.persistence.spool import MemorySpool, SpoolEntry
+from warrener.worker.persistence.spool import SpoolEntry
 from warrener.worker.service import WorkerService
 
 SHARD = 3

@@ -12,10 +12,9 @@ from _pytest.mark import ParameterSet
 
 from generators import asyncapi
 from generators.__main__ import GENERATORS
+from generators.message_types import MESSAGE_TYPES
 from warrener import Workflow
-from warrener.config.reference import ALL_SETTINGS, get_descriptions
 from warrener.core.task_states import TaskState
-from warrener.messages.registry import MESSAGE_TYPES
 from warrener.scheduling.alerts import ALERT_KIND_INFO
 from warrener.workflow.loader import load_config_file, load_workflow
 from warrener.workflow.planning.plan import RunContext
@@ -26,6 +25,7 @@ from warrener.workflow.targets_config import parse_targets_config
 from warrener.workflow.templates import filters
 from warrener_plugins.autoscaler.config import read_autoscaler_config
 from warrener_plugins.external.executor import ExternalSettings, load_external_executors
+from warrener_services.cli.settings_reference import ALL_SETTINGS, get_descriptions
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"

@@ -15,6 +15,7 @@ from fastapi.dependencies.utils import get_flat_params
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 import warrener
+from generators.message_types import MESSAGE_TYPES
 from warrener.api import admin, alerts, data, runs, schedules, tasks
 from warrener.core import field_types
 from warrener.core.errors import InvalidMessageError
@@ -22,7 +23,6 @@ from warrener.core.field_types import UtcDatetime
 from warrener.messages.base import decode
 from warrener.messages.dispatches import ClaimRejection
 from warrener.messages.heartbeats import Heartbeat
-from warrener.messages.registry import MESSAGE_TYPES
 from warrener_services.gateway import routes
 
 MODELS: dict[str, type[BaseModel]] = {

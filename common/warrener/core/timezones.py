@@ -1,4 +1,4 @@
-"""Time zone lookup, and parsing and formatting of dates and times.
+"""Time zone lookup, parsing and formatting of dates and times, and time-of-day deadlines.
 
 Zones always come from the `tzdata` package and never from the host, so all services of one release agree on them.
 """
@@ -117,3 +117,30 @@ def parse_datetime(text: str, zone: ZoneInfo, *, is_end: bool = False) -> dateti
 def format_timestamp(timestamp: datetime) -> str:
     """Format a timestamp in UTC with a precision of seconds, such as `2026-12-01T10:00:00Z`."""
     return f"{timestamp.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+_WALL_TIME = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)(?: (\S+))?", re.ASCII)
+
+
+def validate_wall_time(text: str) -> str:
+    """Validate and return a time of day with an optional time zone, such as `06:00 Europe/Berlin`.
+
+    Raises:
+        ValueError: If the time or the zone is invalid.
+    """
+    if (found := _WALL_TIME.fullmatch(text)) is None:
+        raise ValueError(f"'{format_name(text)}' is not a time of day; write 06:00, or 06:00 Europe/Berlin")
+    get_timezone(found[3] or "UTC")
+    return text
+
+
+def get_next_wall_time(text: str, after: datetime) -> datetime:
+    """Return the next instant at which local clocks show a validated time of day, or skip it in a DST change."""
+    digits, _, name = text.partition(" ")
+    wall, zone = time.fromisoformat(digits.zfill(5)), get_timezone(name or "UTC")
+    today = after.astimezone(zone).date()
+    return next(
+        instant
+        for n in range(3)
+        if (instant := resolve_wall_time(datetime.combine(today + n * DAY, wall), zone)) > after
+    )

@@ -20,7 +20,6 @@ body. Reports and heartbeats carry the claim token of each attempt that they men
     sensors.py      sensor checks and their results
     control.py      advisory messages between services, and run completion requests
     events.py       state change events and alerts
-    registry.py     all message types, by kind
 
 `warrener.broker.topology` defines the exchanges, queues and routing keys.
 """

@@ -13,7 +13,7 @@
 - `partitions.py`: data set paths and version states.
 - `progress.py`: progress reports and estimates of the remaining time.
 - `alerts.py`: alert kinds, and the sanitizing of alert text.
-- `timetables/`: cron expressions, intervals, time windows and deadlines.
+- `timetables/`: cron expressions, intervals and time windows.
 - `placement/`: which worker runs a task.
-- `fleet/`: shard assignment, failover, host quarantine and slot shifting.
+- `fleet/`: shard assignment and host quarantine.
 """

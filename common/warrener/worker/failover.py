@@ -3,6 +3,13 @@
 One worker is active, and the others are standbys. A standby connects only to the target, where it watches the active
 worker's record. That record contains everything needed to take over, including the tokens of earlier worker instances,
 which schedulers require as proof.
+
+The active worker updates a lease record on the target every sixth of the lease. A standby takes over after six
+consecutive polls have found the record unchanged, each a sixth of the lease after the previous response. The active
+worker talks to the schedulers for only two thirds of the lease after the start of its last successful update.
+
+The active worker is therefore silent before a standby takes over, however slow the target is, and no clocks are
+compared. If an update arrives at the last moment, the standby waits for the full period again.
 """
 
 from __future__ import annotations
@@ -11,7 +18,9 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 import structlog
 from pydantic import Field, ValidationError
@@ -22,7 +31,6 @@ from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import InstanceId
 from warrener.messages.base import MessageModel
 from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedInstance
-from warrener.scheduling.fleet.failover import FailoverDetector, get_active_period_s, get_poll_interval_s
 from warrener.targets.base import ActiveWorkerRecord, FailoverStore
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
 from warrener.worker.persistence.spool import DirectorySpool
@@ -32,6 +40,36 @@ _MAX_LEASE_FACTOR = 10
 """Another worker's lease is capped at this multiple of our own, because a job could have forged an endless one."""
 
 log = structlog.get_logger("warrener.worker")
+
+
+_POLLS_PER_LEASE: Final = 6
+
+
+def get_poll_interval_s(lease_s: float) -> float:
+    """Return the interval between a standby's polls, and between the active worker's updates."""
+    return lease_s / _POLLS_PER_LEASE
+
+
+def get_active_period_s(lease_s: float) -> float:
+    """Return how long a worker may act as the active one after the start of its last successful update."""
+    return lease_s * 2 / 3
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverDetector:
+    """Counts the consecutive polls in which a standby found the lease record unchanged."""
+
+    last_record: object = None
+    unchanged_polls: int = 0
+
+    def observe(self, record: object) -> FailoverDetector:
+        """Return the detector's state after another poll has returned `record`."""
+        return FailoverDetector(record, self.unchanged_polls + 1 if record == self.last_record else 0)
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether the record has been unchanged for so long that the active worker counts as dead."""
+        return self.unchanged_polls >= _POLLS_PER_LEASE
 
 
 class ActiveWorkerState(MessageModel):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.spool import MemorySpool
 from tests.support.worker_harness import (
     SITE,
     FakeScheduler,
@@ -25,7 +26,7 @@ from warrener.fs.site import SiteLayout
 from warrener.messages.reports import ReportBatch
 from warrener.runtime import crash_points
 from warrener.worker.executor import Assignment
-from warrener.worker.persistence.spool import DirectorySpool, MemorySpool
+from warrener.worker.persistence.spool import DirectorySpool
 
 
 @virtual_time

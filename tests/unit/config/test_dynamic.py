@@ -13,9 +13,9 @@ from pydantic import ValidationError
 
 from warrener.config.base import PRESETS
 from warrener.config.dynamic import DYNAMIC_SETTINGS, get_effective_settings, set_overrides
-from warrener.config.reference import ALL_SETTINGS, format_value, get_descriptions
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
+from warrener_services.cli.settings_reference import ALL_SETTINGS, format_value, get_descriptions
 
 
 @pytest.fixture(autouse=True)

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from generators.message_types import MESSAGE_TYPES
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core import task_queues
 from warrener.core.errors import InvalidMessageError
@@ -17,7 +18,6 @@ from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.kinds import TaskKind
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.dispatches import Dispatch, DispatchBatch
-from warrener.messages.registry import MESSAGE_TYPES
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
 from warrener.messages.submissions import SubmitMessage
 from warrener_services.scheduler.dispatch.batches import serialize_dispatches

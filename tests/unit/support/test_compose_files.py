@@ -16,8 +16,8 @@ import yaml
 from tests.chaos.compose.__main__ import PORTS
 from tests.chaos.compose.credentials import make_secrets
 from tests.chaos.compose.faults import Fault, FaultKind, generate_faults
-from warrener.config.reference import ALL_SETTINGS
 from warrener.messages.signing import create_keys
+from warrener_services.cli.settings_reference import ALL_SETTINGS
 
 ROOT = Path(__file__).parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())

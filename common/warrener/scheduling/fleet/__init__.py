@@ -1,1 +1,1 @@
-"""Rules for a fleet of schedulers and workers: shard assignment, failover, host quarantine and slot shifting."""
+"""Rules for a fleet of schedulers and workers: shard assignment and host quarantine."""

@@ -1,7 +1,6 @@
-"""Time calculations for schedules and deadlines.
+"""Time calculations for schedules.
 
 - `cron.py`: parsing and validating cron expressions, and sets of days.
 - `schedule.py`: recurrences (`cron`, `every`, `at`), the logical times of a schedule, and misfire handling.
 - `windows.py`: relative time windows, such as `TODAY-6..TODAY`.
-- `deadlines.py`: time-of-day deadlines, and the prediction of missed deadlines.
 """

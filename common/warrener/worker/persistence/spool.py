@@ -27,7 +27,7 @@ from warrener.messages.base import InstanceIdText, MessageModel, WorkerNameText
 from warrener.messages.dispatches import SlotLimit
 from warrener.messages.heartbeats import EndedInstance
 from warrener.messages.reports import AttemptReport, LogChunk
-from warrener.worker.persistence.journal import JOURNAL_SIZE_BYTES, JournalBuffer, open_journal
+from warrener.worker.persistence.journal import JournalBuffer, open_journal
 
 _MAX_FILE_BYTES = 16 * 1024 * 1024
 """The maximum size of a spool file, which holds a report and the end of the attempt's log."""
@@ -97,45 +97,6 @@ class WorkerStateStore(Protocol):
 
 class WorkerStorage(ReportSpool, WorkerStateStore, Protocol):
     """All persistent storage of a worker, which is normally its spool directory at the site."""
-
-
-class MemorySpool:
-    """In-memory storage for tests and the simulation. Its content survives simulated worker crashes."""
-
-    def __init__(self) -> None:
-        self.entries: dict[AttemptRef, SpoolEntry] = {}
-        self.instances: dict[InstanceId, EndedInstance] = {}
-        self.saved_limit: SlotLimit | None = None
-        self.journal = bytearray(JOURNAL_SIZE_BYTES)
-
-    async def load(self) -> Sequence[SpoolEntry]:
-        return list(self.entries.values())
-
-    async def put(self, entries: Sequence[SpoolEntry]) -> None:
-        self.entries.update((entry.ref, entry) for entry in entries)
-
-    async def delete(self, refs: Sequence[AttemptRef]) -> None:
-        for ref in refs:
-            self.entries.pop(ref, None)
-
-    async def list_instances(self) -> Sequence[EndedInstance]:
-        return list(self.instances.values())
-
-    async def save_instance(self, instance: EndedInstance) -> None:
-        self.instances[instance.instance_id] = instance
-
-    async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
-        for instance_id in instance_ids:
-            self.instances.pop(instance_id, None)
-
-    async def open_journal(self) -> JournalBuffer:
-        return self.journal
-
-    async def load_limit(self) -> SlotLimit | None:
-        return self.saved_limit
-
-    async def save_limit(self, limit: SlotLimit) -> None:
-        self.saved_limit = limit
 
 
 class DirectorySpool:

@@ -24,6 +24,7 @@ from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
 from warrener.core.shorthands import OneOrMany, ParsedAs, ShortForm, ShortFormModel, accept_boolean, ensure_list
+from warrener.core.timezones import validate_wall_time
 from warrener.core.validation import JsonPath, describe_value, format_name
 from warrener.messages.base import NameText
 from warrener.scheduling.joins import JoinMode
@@ -48,7 +49,6 @@ from warrener.scheduling.task_policy import (
     StartTimeoutBase,
     TaskPolicy,
 )
-from warrener.scheduling.timetables.deadlines import validate_wall_time
 from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.spec.control_flow import Dependency, DependencySpec, ForEachSpec, MapChain, RepeatSpec
 from warrener.workflow.spec.data import TaskDataSpec

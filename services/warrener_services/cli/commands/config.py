@@ -58,7 +58,7 @@ def show_settings(
     as_json: JsonOption = False,
 ) -> None:
     """Show the settings that a service started on this host would use."""
-    from warrener.config.reference import ALL_SETTINGS
+    from warrener_services.cli.settings_reference import ALL_SETTINGS
 
     if preset:
         _print_preset(preset, as_json=as_json)
@@ -85,7 +85,7 @@ def _print_preset(name: str, *, as_json: bool) -> None:
 
 
 def _print_settings(settings: Settings, *, as_json: bool) -> None:
-    from warrener.config.reference import SETTING_GROUPS, format_value, list_setting_names
+    from warrener_services.cli.settings_reference import SETTING_GROUPS, format_value, list_setting_names
 
     sources = {name: _get_setting_source(settings, name) for name in type(settings).model_fields}
     values = {name: format_value(name, getattr(settings, name)) for name in sources}
@@ -106,8 +106,8 @@ def _print_settings(settings: Settings, *, as_json: bool) -> None:
 def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     from warrener.config.base import PRESETS
     from warrener.config.dynamic import DYNAMIC_SETTINGS
-    from warrener.config.reference import format_default, format_value, get_descriptions
     from warrener.core.validation import suggest_name
+    from warrener_services.cli.settings_reference import format_default, format_value, get_descriptions
 
     if name not in get_descriptions():
         raise InvalidRequestError(f"there is no setting {name!r}{suggest_name(name, get_descriptions())}")

@@ -15,6 +15,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState, RunTransition
 from warrener.core.task_states import TaskState
+from warrener.core.timezones import get_next_wall_time
 from warrener.db.base import Transaction
 from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.runs import RunRow
@@ -22,7 +23,6 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks, find_downstream
 from warrener.scheduling.ordering import NEVER, get_initial_level
 from warrener.scheduling.task_policy import parse_policy
-from warrener.scheduling.timetables.deadlines import get_next_wall_time
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
 from warrener.workflow.planning.submission import get_run_context

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.support.spool import MemorySpool
 from warrener.core.clock import SystemClock
 from warrener.messages.dispatches import SlotLimit
 from warrener.worker.host.load import HostSample, LoadThresholds
 from warrener.worker.host.slot_limiter import SlotLimiter
-from warrener.worker.persistence.spool import DirectorySpool, MemorySpool, ReportSpool
+from warrener.worker.persistence.spool import DirectorySpool, ReportSpool
 from warrener.worker.slots import SlotPool
 
 

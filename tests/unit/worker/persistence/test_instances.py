@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.spool import MemorySpool
 from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.instances import InstanceHistory
-from warrener.worker.persistence.spool import DirectorySpool, MemorySpool, ReportSpool
+from warrener.worker.persistence.spool import DirectorySpool, ReportSpool
 
 REF = AttemptRef(RunId("0" * 16), 0, 1)
 

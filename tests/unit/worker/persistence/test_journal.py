@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.spool import MemorySpool
 from tests.support.worker_harness import FakeScheduler, ScriptedExecutor, WorkerHarness, run_in_virtual_time
 from warrener.core.ids import AttemptRef, InstanceId, RunId
 from warrener.core.kinds import TaskKind
@@ -28,7 +29,6 @@ from warrener.worker.persistence.journal import (
     open_journal,
     read_interrupted_attempts,
 )
-from warrener.worker.persistence.spool import MemorySpool
 
 
 def work(n: int = 0, name: str = "a") -> ActiveAttempt:

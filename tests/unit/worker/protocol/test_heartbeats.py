@@ -7,6 +7,7 @@ from unittest.mock import create_autospec
 
 import pytest
 
+from tests.support.spool import MemorySpool
 from tests.support.worker_harness import (
     SITE,
     FakeScheduler,
@@ -27,7 +28,6 @@ from warrener.messages.usage import ProgressReport
 from warrener.scheduling.progress import MAX_MESSAGE_LENGTH, ProgressPoint
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import Assignment
-from warrener.worker.persistence.spool import MemorySpool
 from warrener.worker.protocol import heartbeats
 from warrener.worker.protocol.leases import LeaseTracker
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.fleet.failover import FailoverDetector, get_active_period_s, get_poll_interval_s
+from warrener.worker.failover import FailoverDetector, get_active_period_s, get_poll_interval_s
 
 LEASE = 30_000
 """The lease duration. All times in this module are in milliseconds."""
