@@ -34,13 +34,13 @@ def main(args: Sequence[str]) -> int:
     options, bench = _parse_options(args)
     commit = resolve_commit(options.against_commit)
     with tempfile.TemporaryDirectory(prefix="warrener-commit-") as name:
-        there = export_commit(commit, Path(name))
+        commit_dir = export_commit(commit, Path(name))
         # The benchmarks import Warrener's internal modules, which had other names before `benchmarks/` existed.
-        use_own_benchmarks = options.own_measure or not (there / "benchmarks").is_dir()
+        use_own_benchmarks = options.own_measure or not (commit_dir / "benchmarks").is_dir()
         if use_own_benchmarks:
             _log(f"{commit} is measured with its own benchmarks")
-        measure = there if use_own_benchmarks else _ROOT
-        sides = {"here": (_ROOT, _ROOT), commit: (there, measure)}
+        benchmarks_dir = commit_dir if use_own_benchmarks else _ROOT
+        sides = {"here": (_ROOT, _ROOT), commit: (commit_dir, benchmarks_dir)}
         seen: dict[str, list[ResultLines]] = {side: [] for side in sides}
         for number in range(options.rounds):
             for side in sorted(sides, reverse=bool(number % 2)):
@@ -88,8 +88,8 @@ def find_benchmark_package(checkout: Path) -> tuple[str, Path]:
     return "benches", checkout / "scripts"
 
 
-def _run_benchmark(library: Path, measure: Path, bench: Sequence[str]) -> ResultLines:
-    module, path = find_benchmark_package(measure)
+def _run_benchmark(library: Path, benchmarks_dir: Path, bench: Sequence[str]) -> ResultLines:
+    module, path = find_benchmark_package(benchmarks_dir)
     running = subprocess.Popen(
         [get_python(library), "-P", "-m", module, *bench],  # Without -P, the benchmarks in `cwd` would take precedence.
         cwd=library, env={**os.environ, "PYTHONPATH": str(path)}, stdout=subprocess.PIPE,
@@ -102,7 +102,7 @@ def _run_benchmark(library: Path, measure: Path, bench: Sequence[str]) -> Result
         running.wait(_EXIT_TIMEOUT_S)
         raise
     if running.returncode not in (0, EXIT_GOAL_MISSED):
-        hint = "" if library == measure else "; if the commit is too old for this benchmark, try --own-measure"
+        hint = "" if library == benchmarks_dir else "; if the commit is too old for this benchmark, try --own-measure"
         raise SystemExit(f"bench: the benchmark exited with code {running.returncode}{hint}")
     return [json.loads(line) for line in out.splitlines() if line.startswith(b"{")]
 

@@ -54,20 +54,20 @@ async def flood(installation: BenchmarkInstallation, tasks: int) -> dict[str, fl
         installation.fleet.start("gateway")
         memory = MemorySampler(installation, "scheduler", "bench", "gateway")
         metrics |= await _flood_gateway(installation.fleet, workflow, tasks, memory)
-    rude = itertools.count()
+    rejections = itertools.count()
 
-    async def by_a_rude_client(key: str) -> int:
+    async def submit_without_reply(key: str) -> int:
         try:
             await installation.client.submit_without_reply(
                 workflow, [RunSubmission(key=f"{key}-{n}") for n in range(_UNACKNOWLEDGED_RUNS)]
             )
         except QueueFullError:
-            next(rude)
+            next(rejections)
             return 0
         return _UNACKNOWLEDGED_RUNS
 
-    metrics |= await _flood_transport("rude", by_a_rude_client, tasks * RUNS_PER_SUBMISSION, memory)
-    metrics["rude_refused"] = next(rude)
+    metrics |= await _flood_transport("rude", submit_without_reply, tasks * RUNS_PER_SUBMISSION, memory)
+    metrics["rude_refused"] = next(rejections)
     return metrics
 
 

@@ -119,13 +119,13 @@ class _OnlineScheduler:
 
     def _dispatch(self) -> None:
         cached = [dict.fromkeys(files, 0) for files in self._files]
-        offers = PlacementCostTable(
+        cost_table = PlacementCostTable(
             [
                 PlacementNode(str(n), ResourceVector(SLOTS), ResourceVector(self._free[n]), cached=cached[n])
                 for n in range(SITES)
             ]
         )
-        capacity, chosen = FreeCapacity(offers), dict[int, TaskGroup]()
+        capacity, chosen = FreeCapacity(cost_table), dict[int, TaskGroup]()
         for task in sorted(self._ready, key=lambda n: (-self._ranks[n], self._ready[n], n)):
             one = PlacementCandidate(
                 inputs=tuple((name, round(s * 1000)) for name, s in self._tasks[task].inputs.items())
@@ -133,7 +133,7 @@ class _OnlineScheduler:
             if (found := capacity.find_cheapest(one)) is None:
                 break
             left_s = get_locality_wait_s(
-                found[1] - offers.get_min_cost_ms(one), self._now_s - self._ready[task], _WAIT_S
+                found[1] - cost_table.get_min_cost_ms(one), self._now_s - self._ready[task], _WAIT_S
             )
             if self._is_ours and left_s > 1e-6:
                 if (event := (round(self._now_s + left_s, 6), -1, 0)) not in self._events:
@@ -141,9 +141,9 @@ class _OnlineScheduler:
             else:
                 capacity.allocate(one, found[0])
                 chosen[task] = TaskGroup(one, 1, 10**9)
-        first = place_greedily([*chosen.values()], offers)
+        first = place_greedily([*chosen.values()], cost_table)
         for k, site, _, _ in (
-            improve_placement([*chosen.values()], offers, first) if self._is_ours else first
+            improve_placement([*chosen.values()], cost_table, first) if self._is_ours else first
         ).assignments:
             self._start([*chosen][k], site)
 

@@ -35,13 +35,13 @@ def measure_placement(tasks: int) -> dict[str, object]:
     return {"tasks": tasks, "workers": _WORKERS, **found[2]}
 
 
-def _time_placement(lots: Sequence[TaskGroup], places: Sequence[PlacementNode]) -> dict[str, Any]:
+def _time_placement(groups: Sequence[TaskGroup], nodes: Sequence[PlacementNode]) -> dict[str, Any]:
     gc.collect()
     begun, cpu_s = time.perf_counter(), time.process_time()
-    offers = PlacementCostTable(places, (lot.candidate for lot in lots))
-    first = place_greedily(lots, offers)
+    cost_table = PlacementCostTable(nodes, (group.candidate for group in groups))
+    first = place_greedily(groups, cost_table)
     greedy_s = time.perf_counter() - begun
-    best = improve_placement(lots, offers, first)
+    best = improve_placement(groups, cost_table, first)
     return {
         "seconds": round(time.perf_counter() - begun, 3), "cpu_s": round(time.process_time() - cpu_s, 3),
         "greedy_seconds": round(greedy_s, 3), "cost": best.cost_ms // 1000, "greedy_cost": first.cost_ms // 1000,
@@ -53,7 +53,7 @@ def _generate_case(rng: Random, tasks: int) -> tuple[list[TaskGroup], list[Place
     keys, requirements = [f"k{n}" for n in range(_KEYS)], [*map(parse_requirement, _REQUIREMENTS)]
     attributes = [_generate_attributes(rng) for _ in range(_ATTRIBUTE_SETS)]
     cached = [dict.fromkeys(rng.sample(keys, 3), 0) for _ in range(_CACHED_SETS)]
-    places = [
+    nodes = [
         PlacementNode(
             f"w{n}", ResourceVector(16), ResourceVector(rng.randint(1, 16)), attributes=rng.choice(attributes),
             delay_ms=get_host_cost_ms(rng.random()), cached=rng.choice(cached),
@@ -68,7 +68,7 @@ def _generate_case(rng: Random, tasks: int) -> tuple[list[TaskGroup], list[Place
         )
         for _ in range(_CLASSES)
     ]  # fmt: skip
-    return [TaskGroup(one, tasks // _CLASSES, 300_000 * one.need.slots) for one in candidates], places
+    return [TaskGroup(one, tasks // _CLASSES, 300_000 * one.need.slots) for one in candidates], nodes
 
 
 def _generate_attributes(rng: Random) -> dict[str, AttributeValue]:

@@ -115,7 +115,7 @@ async def _measure_under_load(
     worker: _SlurmWorker, slurm: SlurmServer, sshd: SshServer, tasks: int
 ) -> Mapping[str, Any]:
     before, started_s, idle_mib = _count_rpcs(slurm), time.monotonic(), get_rss_mib(os.getpid())
-    performing = [asyncio.create_task(worker.run_job("/bin/true")) for _ in range(tasks)]
+    executions = [asyncio.create_task(worker.run_job("/bin/true")) for _ in range(tasks)]
     await wait_until(lambda: _count_jobs(slurm), lambda number: number >= tasks, timeout_s=_TIMEOUT_S)
     submitted_s, submitted = time.monotonic() - started_s, _count_rpcs(slurm) - before
     await asyncio.sleep(_SETTLES_S)
@@ -124,7 +124,7 @@ async def _measure_under_load(
     before, busy_s, started_s = _count_rpcs(slurm), _get_cpu_s(remote_pids), time.monotonic()
     await asyncio.sleep(_STEADY_S)
     steady, steady_s = (_count_rpcs(slurm) - before).total(), time.monotonic() - started_s
-    busy_s, memory_mib, there_mib = (
+    busy_s, memory_mib, remote_mib = (
         _get_cpu_s(remote_pids) - busy_s,
         get_rss_mib(os.getpid()),
         sum(map(get_rss_mib, remote_pids)),
@@ -132,20 +132,20 @@ async def _measure_under_load(
 
     started_s = time.monotonic()
     released = await asyncio.to_thread(_release_arrays, slurm, min(_RELEASED, tasks // 2))
-    for ended in islice(asyncio.as_completed(performing), released):
+    for ended in islice(asyncio.as_completed(executions), released):
         await ended
     ran_s, before, started_s = time.monotonic() - started_s, _count_rpcs(slurm), time.monotonic()
-    for assignment, task in zip(worker.assignments, performing, strict=True):
+    for assignment, task in zip(worker.assignments, executions, strict=True):
         if not task.done():
             assignment.stop_reason = "cancelled"
             task.cancel()
-    ends = Counter(await asyncio.gather(*performing))
+    ends = Counter(await asyncio.gather(*executions))
     cancelled = _count_rpcs(slurm) - before
     return {
         "jobs": tasks, "ends": dict(ends), "submissions": submitted["REQUEST_SUBMIT_BATCH_JOB"],
         "submitted_s": round(submitted_s, 1), "rss_idle_mib": round(idle_mib),
         "requests_a_minute": round(steady / steady_s * 60, 1), "cpu_percent": round(100 * busy_s / steady_s, 1),
-        "rss_mib": round(memory_mib), "rss_there_mib": round(there_mib), "ran_s": round(ran_s, 1),
+        "rss_mib": round(memory_mib), "rss_there_mib": round(remote_mib), "ran_s": round(ran_s, 1),
         "cancelled_s": round(time.monotonic() - started_s, 1), "cancels": cancelled["REQUEST_KILL_JOB"],
     }  # fmt: skip
 

@@ -26,23 +26,24 @@ def shard_of(run: str) -> int:
     return 32 * high + low
 
 
-def ref(one: dict) -> dict:
-    return {name: one[name] for name in ("run", "n", "attempt")}
+def ref(attempt: dict) -> dict:
+    return {name: attempt[name] for name in ("run", "n", "attempt")}
 
 
 class Worker:
     def __init__(self, channel, key: Ed25519PublicKey) -> None:
         self.channel, self.key, self.seq = channel, key, 0
         self.held = {}  # The granted attempts, with their claim tokens.
-        self.asked = {}  # The futures of the requests that await a reply.
+        self.pending = {}  # The futures of the requests that await a reply.
 
     async def publish(self, exchange: str, routing_key: str, kind: str, **fields) -> None:
         self.seq += 1
         body = json.dumps({"kind": kind, "seq": self.seq, **ME, **fields}).encode()
-        to = await self.channel.get_exchange(exchange, ensure=False)
-        await to.publish(aio_pika.Message(body, type=kind, message_id=uuid.uuid4().hex, delivery_mode=2), routing_key)
+        destination = await self.channel.get_exchange(exchange, ensure=False)
+        message = aio_pika.Message(body, type=kind, message_id=uuid.uuid4().hex, delivery_mode=2)
+        await destination.publish(message, routing_key)
 
-    async def beat(self) -> None:
+    async def send_heartbeat(self) -> None:
         held = list(self.held.values())
         free = max(SLOTS - len(held), 0)
         await self.publish(
@@ -50,61 +51,61 @@ class Worker:
             host=socket.gethostname(), slots=SLOTS, free=free, attempts=held,
         )  # fmt: skip
 
-    async def ask(self, one: dict, kind: str, **fields) -> dict:
+    async def request(self, attempt: dict, kind: str, **fields) -> dict:
         """Send a request to the shard of an attempt, and repeat it until the scheduler replies."""
-        about = (kind, *ref(one).values())
+        key = (kind, *ref(attempt).values())
         while True:
-            answer = self.asked[about] = asyncio.get_running_loop().create_future()
-            await self.publish("warrener.reports", str(shard_of(one["run"])), kind, **fields)
+            future = self.pending[key] = asyncio.get_running_loop().create_future()
+            await self.publish("warrener.reports", str(shard_of(attempt["run"])), kind, **fields)
             try:
-                return await asyncio.wait_for(answer, timeout=10)  # The reply may precede the publisher confirm.
+                return await asyncio.wait_for(future, timeout=10)  # The reply may precede the publisher confirm.
             except TimeoutError:
                 continue
 
-    async def hear(self, message) -> None:
+    async def handle_reply(self, message) -> None:
         """Resolve the pending requests. Ignore grants and refusals for a previous instance of this worker."""
         reply = {"grants": [], "rejections": [], "receipts": []} | json.loads(message.body)  # Empty lists are omitted.
         ours = [*reply["grants"], *reply["rejections"]] if reply["instance_id"] == ME["instance_id"] else []
-        for kind, answers in (("claims/1", ours), ("reports/1", reply["receipts"])):
-            for one in answers:
-                if waits := self.asked.pop((kind, *ref(one).values()), None):
-                    waits.set_result(one)
+        for kind, entries in (("claims/1", ours), ("reports/1", reply["receipts"])):
+            for entry in entries:
+                if future := self.pending.pop((kind, *ref(entry).values()), None):
+                    future.set_result(entry)
         await message.ack()
 
-    async def take(self, message) -> None:
+    async def handle_dispatches(self, message) -> None:
         """Verify a batch of dispatches, claim each one, and execute those that are granted."""
         try:
             self.key.verify(bytes.fromhex(message.headers["signature"]), message.body)
         except (KeyError, ValueError, InvalidSignature):
-            await self.park(message, "the signature does not fit")
+            await self.dead_letter(message, "the signature is invalid")
             return
         dispatches = json.loads(message.body)["dispatches"]
         granted = await asyncio.gather(*map(self.claim, dispatches))
         await message.ack()
         await asyncio.gather(
-            *(self.perform(dispatch) for dispatch, ours in zip(dispatches, granted, strict=True) if ours)
+            *(self.execute(dispatch) for dispatch, is_granted in zip(dispatches, granted, strict=True) if is_granted)
         )
 
     async def claim(self, dispatch: dict) -> bool:
-        answer = await self.ask(
+        reply = await self.request(
             dispatch, "claims/1", site=SITE, claims=[ref(dispatch) | {"token": dispatch.get("token")}]
         )
-        if "token" in answer:
-            self.held[tuple(ref(dispatch).values())] = ref(dispatch) | {"token": answer["token"]}
-        return "token" in answer
+        if "token" in reply:
+            self.held[tuple(ref(dispatch).values())] = ref(dispatch) | {"token": reply["token"]}
+        return "token" in reply
 
-    async def perform(self, dispatch: dict) -> None:
+    async def execute(self, dispatch: dict) -> None:
         held, call = self.held[tuple(ref(dispatch).values())], dispatch["body"]
         try:
             function = FUNCTIONS[call["function"]]
-            reported = {"outcome": "succeeded", "output": function(**call.get("args", {}))}
+            result = {"outcome": "succeeded", "output": function(**call.get("args", {}))}
         except Exception as error:  # noqa: BLE001 - Any error fails the task.
             cause = "error" if call["function"] in FUNCTIONS else "rejected"  # A rejected task is not retried.
-            reported = {"outcome": "failed", "cause": cause, "message": f"{type(error).__name__}: {error}"}
-        await self.ask(dispatch, "reports/1", reports=[held | reported])
+            result = {"outcome": "failed", "cause": cause, "message": f"{type(error).__name__}: {error}"}
+        await self.request(dispatch, "reports/1", reports=[held | result])
         del self.held[tuple(ref(dispatch).values())]
 
-    async def park(self, message, reason: str) -> None:
+    async def dead_letter(self, message, reason: str) -> None:
         origin = {"origin_exchange": message.exchange, "origin_routing_key": message.routing_key}
         headers = {**message.headers, **origin, "origin_kind": message.type, "reason": reason}
         dead_letters = await self.channel.get_exchange("warrener.dead-letters", ensure=False)
@@ -118,28 +119,28 @@ async def main(key: Ed25519PublicKey) -> None:
     async with await aio_pika.connect(os.environ["WARRENER_BROKER"]) as connection:
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=SLOTS)
-        worker, called = Worker(channel, key), asyncio.Event()
+        worker, heartbeat_requested = Worker(channel, key), asyncio.Event()
 
-        async def call_the_roll(_) -> None:
-            called.set()
+        async def on_heartbeat_request(_) -> None:
+            heartbeat_requested.set()
 
-        roll = await channel.declare_queue(f"control.{NAME}.{ME['instance_id']}", exclusive=True)
-        await roll.bind("warrener.control", "heartbeat-request")
-        await roll.consume(call_the_roll, no_ack=True)
-        own = {"x-max-priority": 10, "x-expires": 86_400_000}
+        control_queue = await channel.declare_queue(f"control.{NAME}.{ME['instance_id']}", exclusive=True)
+        await control_queue.bind("warrener.control", "heartbeat-request")
+        await control_queue.consume(on_heartbeat_request, no_ack=True)
+        private = {"x-max-priority": 10, "x-expires": 86_400_000}
         for exchange, task_queue, arguments, consumer in (
-            ("reports", f"worker-replies.{NAME}", own, worker.hear),
-            ("dispatches", f"worker.{NAME}", own, worker.take),
-            ("dispatches", f"call.{APP}", {"x-max-priority": 10}, worker.take),
+            ("reports", f"worker-replies.{NAME}", private, worker.handle_reply),
+            ("dispatches", f"worker.{NAME}", private, worker.handle_dispatches),
+            ("dispatches", f"call.{APP}", {"x-max-priority": 10}, worker.handle_dispatches),
         ):
             name = task_queue if exchange == "reports" else f"dispatches.{task_queue}"
             queue = await channel.declare_queue(name, durable=True, arguments=arguments)
             await queue.bind(f"warrener.{exchange}", task_queue)
             await queue.consume(consumer)
         while True:
-            called.clear()
-            await worker.beat()
-            await asyncio.wait([asyncio.create_task(called.wait())], timeout=10)
+            heartbeat_requested.clear()
+            await worker.send_heartbeat()
+            await asyncio.wait([asyncio.create_task(heartbeat_requested.wait())], timeout=10)
 
 
 public = Path(os.environ["WARRENER_KEYS"], "dispatch.pub").read_text().strip()

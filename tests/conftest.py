@@ -70,8 +70,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     files: dict[bool, dict[Path, float]] = {True: {}, False: {}}
     for item in items:
         files[_UNIT_DIR in item.path.parents].setdefault(item.path, 0.0)
-    for some in files.values():
-        some.update((path, (index + 0.5) / len(some)) for index, path in enumerate(some))
+    for group_positions in files.values():
+        group_positions.update(
+            (path, (index + 0.5) / len(group_positions)) for index, path in enumerate(group_positions)
+        )
     positions = files[True] | files[False]
     items.sort(key=lambda item: positions[item.path])
 

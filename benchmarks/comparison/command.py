@@ -50,13 +50,13 @@ def _read_results(path: Path) -> tuple[SystemResult, ...]:
 def _measure(options: argparse.Namespace) -> tuple[SystemResult, ...]:
     configure_logs("warning")
     install_cleanup_signal_handlers()
-    extent = RunLimits(options.rounds, options.tasks, options.singles, options.timeout)
+    limits = RunLimits(options.rounds, options.tasks, options.singles, options.timeout)
     with (
         tempfile.TemporaryDirectory(prefix="warrener-against-") as directory,
         LocalInstallation(Path(directory), settings={"WARRENER_SLOTS": str(SLOTS)}) as fleet,
         asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # Use the same event loop as the services.
     ):
-        return runner.run(measure_systems(fleet, _select_systems(options.against), extent, _log))
+        return runner.run(measure_systems(fleet, _select_systems(options.against), limits, _log))
 
 
 def _select_systems(names: Sequence[str]) -> tuple[ComparedSystem, ...]:

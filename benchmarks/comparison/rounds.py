@@ -53,8 +53,8 @@ async def measure_systems(
             break
         for name, row in rows.items():
             if not row.problem:
-                rows[name] = further = await _run_round(fleet, row, number, limits)
-                report(f"round {number + 1}: {name}: {further.problem or _format_metrics(further.rounds[-1])}")
+                rows[name] = result = await _run_round(fleet, row, number, limits)
+                report(f"round {number + 1}: {name}: {result.problem or _format_metrics(result.rounds[-1])}")
         longest_s = max(longest_s, time.monotonic() - since)
     return tuple(rows.values())
 

@@ -55,7 +55,7 @@ def _run_campaign(options: argparse.Namespace) -> int:
             if options.campaign in _STANDALONE_CAMPAIGNS
             else run_campaign(options.campaign, PLANS[options.campaign], directory, campaign_options)
         )
-        verdict = asyncio.run(campaign)
+        report = asyncio.run(campaign)
     except KeyboardInterrupt:
         print(f"chaos: interrupted before the audit. The history so far is in {directory}", file=sys.stderr)
         return 130
@@ -65,7 +65,7 @@ def _run_campaign(options: argparse.Namespace) -> int:
     for server in ("rabbitmq", "postgresql"):
         # The servers' data is large, and the history has everything that matters.
         shutil.rmtree(directory / server, ignore_errors=True)
-    return verdict.print_report(directory / "history.jsonl")
+    return report.print_report(directory / "history.jsonl")
 
 
 def _parse_options() -> argparse.Namespace:

@@ -13,7 +13,7 @@ from warrener_plugins.autoscaler.config import CommandDriverConfig
 from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError
 from warrener_plugins.autoscaler.drivers.command import CommandDriver
 
-Again = Callable[[], PoolDriver]
+DriverFactory = Callable[[], PoolDriver]
 REQUIRED_PATHS = {"processes": "pool", "a command": "jobs", "compose": "docker.py"}
 """For each driver, a path without which it cannot work."""
 
@@ -24,7 +24,9 @@ def required_path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-async def again(required_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Again]:
+async def make_driver(
+    required_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[DriverFactory]:
     """Provide a factory of drivers for one pool. Each call corresponds to a restart of the autoscaler."""
     monkeypatch.chdir(tmp_path)
     if required_path.name == "pool":
@@ -32,16 +34,16 @@ async def again(required_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyP
             yield pool.make_driver
     elif required_path.name == "jobs":
         (tmp_path / "jobs").write_text("0")
-        reported = CommandDriverConfig(
+        config = CommandDriverConfig(
             argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}")
         )
-        yield lambda: CommandDriver("jobs", reported)
+        yield lambda: CommandDriver("jobs", config)
     else:
         (tmp_path / "docker.py").write_text(FAKE_DOCKER_SCRIPT)
         yield lambda: make_compose_driver(tmp_path)
 
 
-async def brought_to(driver: PoolDriver, count: int) -> None:
+async def scale_to(driver: PoolDriver, count: int) -> None:
     """Scale repeatedly until the pool has `count` members, because a member that just started cannot be stopped yet."""
 
     async def reached() -> bool:
@@ -51,27 +53,27 @@ async def brought_to(driver: PoolDriver, count: int) -> None:
     await wait_until(reached)
 
 
-async def test_pool_scales_to_requested_size(again: Again) -> None:
-    driver = again()
+async def test_pool_scales_to_requested_size(make_driver: DriverFactory) -> None:
+    driver = make_driver()
     assert (await driver.list_members()).count == 0
     for count in (3, 1, 2, 0):
-        await brought_to(driver, count)
+        await scale_to(driver, count)
 
 
-async def test_scaling_is_idempotent_across_restarts(again: Again) -> None:
-    await again().scale(2, {})
-    seen = await again().list_members()
-    await again().scale(2, {})
-    assert (await again().list_members()).active == seen.active
+async def test_scaling_is_idempotent_across_restarts(make_driver: DriverFactory) -> None:
+    await make_driver().scale(2, {})
+    seen = await make_driver().list_members()
+    await make_driver().scale(2, {})
+    assert (await make_driver().list_members()).active == seen.active
     assert len(seen.active) == 2
 
 
-async def test_failure_raises_driver_error_and_can_be_retried(again: Again, required_path: Path) -> None:
-    assert (await again().list_members()).count == 0
-    whole = required_path.rename(required_path.with_name("aside"))
+async def test_failure_raises_driver_error_and_can_be_retried(make_driver: DriverFactory, required_path: Path) -> None:
+    assert (await make_driver().list_members()).count == 0
+    backup = required_path.rename(required_path.with_name("aside"))
     required_path.write_text("nothing")
     with pytest.raises(PoolDriverError, match=r"\w+ \w+"):
-        await again().list_members()
+        await make_driver().list_members()
     required_path.unlink()
-    whole.rename(required_path)
-    await brought_to(again(), 1)
+    backup.rename(required_path)
+    await scale_to(make_driver(), 1)

@@ -40,11 +40,11 @@ _numbers = itertools.count()
 
 _SERVERS = {"rabbitmq": ("amqp_url", ""), "rabbitmq4": ("amqp4_url", ""), "quorum": ("amqp4_url", "?queues=quorum")}
 
-_ABOUT = "quorum queues keep their bounds about: some in flight more"
-_ON_QUORUM = {
-    "test_full_rejecting_queue_raises_immediately_and_keeps_its_messages": _ABOUT,
-    "test_rejecting_queue_enforces_byte_limit": _ABOUT,
-    "test_concurrent_publishes_fill_rejecting_queue_exactly": _ABOUT,
+_APPROXIMATE_LIMITS = "quorum queues keep their bounds about: some in flight more"
+_SKIPPED_ON_QUORUM = {
+    "test_full_rejecting_queue_raises_immediately_and_keeps_its_messages": _APPROXIMATE_LIMITS,
+    "test_rejecting_queue_enforces_byte_limit": _APPROXIMATE_LIMITS,
+    "test_concurrent_publishes_fill_rejecting_queue_exactly": _APPROXIMATE_LIMITS,
     "test_delivery_is_by_priority_then_fifo": "quorum queues have two priorities, 2 : 1",
     "test_paused_subscription_returns_prefetched_messages_and_receives_none": "quorum queues return in another order",
     "test_unused_queue_expires": "quorum queues expire some seconds late",
@@ -72,7 +72,7 @@ async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Connect]:
         hub = SimBrokerServer(loop, Random(1), FaultRates(), Trace(loop.time))
         new = lambda: hub.connect(SimProcess("test"))  # noqa: E731
     else:
-        if request.param == "quorum" and (why := _ON_QUORUM.get(request.function.__name__)):
+        if request.param == "quorum" and (why := _SKIPPED_ON_QUORUM.get(request.function.__name__)):
             pytest.skip(why)
         fixture, query = _SERVERS[request.param]
         url = request.getfixturevalue(fixture) + query
@@ -92,16 +92,16 @@ async def broker(connect: Connect) -> Broker:
     return connect()
 
 
-def order(text: str = "", key: str = "job", exchange: str = DISPATCH_EXCHANGE, **more: object) -> Message:
+def make_message(text: str = "", key: str = "job", exchange: str = DISPATCH_EXCHANGE, **more: object) -> Message:
     return Message(exchange, key, "dispatches/1", text.encode(), f"m{next(_numbers)}", **more)
 
 
 async def publish(broker: Broker, *texts: str, **more: object) -> None:
     for text in texts:
-        await broker.publish(order(text, **more))
+        await broker.publish(make_message(text, **more))
 
 
-async def take(subscription: Subscription, count: int, within_s: float = 10) -> list[Delivery]:
+async def receive_exactly(subscription: Subscription, count: int, within_s: float = 10) -> list[Delivery]:
     """Receive exactly `count` deliveries."""
     taken: list[Delivery] = []
     async with asyncio.timeout(within_s):
@@ -114,13 +114,13 @@ def texts(deliveries: Sequence[Delivery]) -> list[str]:
     return [delivery.body.decode() for delivery in deliveries]
 
 
-async def nothing_comes(broker: Broker, subscription: Subscription) -> bool:
+async def receives_nothing(broker: Broker, subscription: Subscription) -> bool:
     """Return whether the subscription receives nothing while a probe message passes through another queue."""
     waiting = asyncio.create_task(subscription.receive(1))
     probe = QueueDeclaration(f"probe.{next(_numbers)}", exclusive=True)
     echo = await broker.subscribe([probe], prefetch=1)
-    await broker.publish(order(key=probe.name, exchange=""))
-    await take(echo, 1)
+    await broker.publish(make_message(key=probe.name, exchange=""))
+    await receive_exactly(echo, 1)
     await echo.close()
     empty = not waiting.done()
     waiting.cancel()
@@ -133,9 +133,9 @@ async def nothing_comes(broker: Broker, subscription: Subscription) -> bool:
 
 async def test_published_message_is_delivered_unchanged(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    sent = order("hello", priority=7, reply_to="me", correlation_id="c", headers={"shard": "3"})
+    sent = make_message("hello", priority=7, reply_to="me", correlation_id="c", headers={"shard": "3"})
     await broker.publish(sent)
-    [got] = await take(subscription, 1)
+    [got] = await receive_exactly(subscription, 1)
     assert (got.queue, got.exchange, got.routing_key, got.kind) == (
         "dispatches.job",
         DISPATCH_EXCHANGE,
@@ -149,41 +149,45 @@ async def test_published_message_is_delivered_unchanged(broker):
 
 async def test_best_effort_publish_drops_bad_messages_and_delivers_others(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    lost = [order("lost", key="nobody"), order("x" * (MAX_BODY_BYTES + 1)), order("lost too", key="nobody")]
-    await broker.publish_best_effort([order("one"), *lost[:2], order("two"), lost[2]])
-    assert texts(await take(subscription, 2)) == ["one", "two"]
+    lost = [
+        make_message("lost", key="nobody"),
+        make_message("x" * (MAX_BODY_BYTES + 1)),
+        make_message("lost too", key="nobody"),
+    ]
+    await broker.publish_best_effort([make_message("one"), *lost[:2], make_message("two"), lost[2]])
+    assert texts(await receive_exactly(subscription, 2)) == ["one", "two"]
 
 
 async def test_empty_and_maximum_size_bodies_are_delivered(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
-    await broker.publish(order(""))
-    await broker.publish(order("x" * MAX_BODY_BYTES))
-    assert [len(got.body) for got in await take(subscription, 2)] == [0, MAX_BODY_BYTES]
+    await broker.publish(make_message(""))
+    await broker.publish(make_message("x" * MAX_BODY_BYTES))
+    assert [len(got.body) for got in await receive_exactly(subscription, 2)] == [0, MAX_BODY_BYTES]
 
 
 async def test_oversized_body_is_rejected(broker):
     await broker.declare([JOBS])
     with pytest.raises(InvalidRequestError, match=r"1048577 bytes.*stage the data"):
-        await broker.publish(order("x" * (MAX_BODY_BYTES + 1)))
+        await broker.publish(make_message("x" * (MAX_BODY_BYTES + 1)))
 
 
 async def test_mandatory_message_without_queue_raises_unroutable_error(broker):
     with pytest.raises(UnroutableError, match=r"dispatches/1.*warrener.dispatches.*'nowhere'"):
-        await broker.publish(order(key="nowhere"))
+        await broker.publish(make_message(key="nowhere"))
     with pytest.raises(UnroutableError, match="default exchange"):
-        await broker.publish(order(exchange="", key="nowhere"))
+        await broker.publish(make_message(exchange="", key="nowhere"))
 
 
 async def test_non_mandatory_message_without_queue_is_dropped(broker):
-    await broker.publish(order(key="nowhere", mandatory=False))
+    await broker.publish(make_message(key="nowhere", mandatory=False))
 
 
 async def test_unknown_exchange_is_rejected_and_connection_stays_usable(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     with pytest.raises(InvalidRequestError, match="no exchange 'elsewhere'"):
-        await broker.publish(order(exchange="elsewhere"))
+        await broker.publish(make_message(exchange="elsewhere"))
     await publish(broker, "a")
-    assert texts(await take(subscription, 1)) == ["a"]
+    assert texts(await receive_exactly(subscription, 1)) == ["a"]
 
 
 async def test_invalid_priority_or_key_is_rejected_and_connection_stays_usable(broker):
@@ -193,20 +197,20 @@ async def test_invalid_priority_or_key_is_rejected_and_connection_stays_usable(b
     with pytest.raises(InvalidRequestError, match="255 bytes"):
         await publish(broker, "a", key="k" * 256)
     await publish(broker, "b")
-    assert texts(await take(subscription, 1)) == ["b"]
+    assert texts(await receive_exactly(subscription, 1)) == ["b"]
 
 
 async def test_concurrent_publishes_each_get_their_own_confirm(broker):
     subscription = await broker.subscribe([JOBS], prefetch=1000)
     keys = ["job" if number % 3 else "nowhere" for number in range(300)]
-    answers = await asyncio.gather(*(broker.publish(order(key=key)) for key in keys), return_exceptions=True)
+    answers = await asyncio.gather(*(broker.publish(make_message(key=key)) for key in keys), return_exceptions=True)
     assert [isinstance(answer, UnroutableError) for answer in answers] == [key == "nowhere" for key in keys]
-    await take(subscription, 200)
+    await receive_exactly(subscription, 200)
 
 
 async def test_publish_can_be_cancelled(broker):
     await broker.declare([JOBS])
-    publishing = asyncio.create_task(broker.publish(order("a")))
+    publishing = asyncio.create_task(broker.publish(make_message("a")))
     publishing.cancel()
     with pytest.raises(asyncio.CancelledError):
         await publishing
@@ -215,8 +219,8 @@ async def test_publish_can_be_cancelled(broker):
 
 async def test_reply_is_routed_through_default_exchange(broker, connect):
     answers = await broker.subscribe([QueueDeclaration("answers-of-a-client", exclusive=True)], prefetch=10)
-    await connect().publish(order("done", exchange="", key="answers-of-a-client"))
-    [got] = await take(answers, 1)
+    await connect().publish(make_message("done", exchange="", key="answers-of-a-client"))
+    [got] = await receive_exactly(answers, 1)
     assert (got.exchange, got.routing_key, got.body) == ("", "answers-of-a-client", b"done")
 
 
@@ -240,7 +244,7 @@ async def test_message_expires_in_queue(broker):
     await publish(broker, "old", expires=timedelta(milliseconds=1))
     await asyncio.sleep(0.05)  # Expiry depends on real time.
     await publish(broker, "new", expires=timedelta(minutes=1))
-    assert texts(await take(await broker.subscribe([JOBS], prefetch=10), 1)) == ["new"]
+    assert texts(await receive_exactly(await broker.subscribe([JOBS], prefetch=10), 1)) == ["new"]
 
 
 async def test_full_queue_drops_oldest_messages(broker):
@@ -248,7 +252,7 @@ async def test_full_queue_drops_oldest_messages(broker):
     await broker.declare([short])
     await publish(broker, "a", "b", "c", key="runs", exchange=EVENTS_EXCHANGE)
     subscription = await broker.subscribe([short], prefetch=10)
-    assert texts(await take(subscription, 2)) == ["b", "c"]
+    assert texts(await receive_exactly(subscription, 2)) == ["b", "c"]
 
 
 async def test_full_rejecting_queue_raises_immediately_and_keeps_its_messages(broker):
@@ -258,11 +262,11 @@ async def test_full_rejecting_queue_raises_immediately_and_keeps_its_messages(br
     with pytest.raises(QueueFullError, match=r"the queue inbox is full \(limit: 3 messages.*retry"):
         await publish(broker, "d", key="inbox", exchange=REPORTS_EXCHANGE)
     subscription = await broker.subscribe([inbox], prefetch=10)
-    got = await take(subscription, 3)
+    got = await receive_exactly(subscription, 3)
     assert texts(got) == ["a", "b", "c"]
     await subscription.ack(got)
     await publish(broker, "e", key="inbox", exchange=REPORTS_EXCHANGE)
-    assert texts(await take(subscription, 1)) == ["e"]
+    assert texts(await receive_exactly(subscription, 1)) == ["e"]
 
 
 async def test_rejecting_queue_enforces_byte_limit(broker):
@@ -279,15 +283,15 @@ async def test_concurrent_publishes_fill_rejecting_queue_exactly(broker):
     inbox = QueueDeclaration("inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=50, rejects_when_full=True)
     await broker.declare([inbox])
     messages = [
-        order(str(number), key="inbox", exchange=REPORTS_EXCHANGE, priority=number % 10) for number in range(200)
+        make_message(str(number), key="inbox", exchange=REPORTS_EXCHANGE, priority=number % 10) for number in range(200)
     ]
     answers = await asyncio.gather(*(broker.publish(message) for message in messages), return_exceptions=True)
     stored = [message.body.decode() for message, answer in zip(messages, answers, strict=True) if answer is None]
     assert all(answer is None or isinstance(answer, QueueFullError) for answer in answers)
     assert len(stored) == 50
     subscription = await broker.subscribe([inbox], prefetch=200)
-    assert sorted(texts(await take(subscription, 50))) == sorted(stored)
-    assert await nothing_comes(broker, subscription)
+    assert sorted(texts(await receive_exactly(subscription, 50))) == sorted(stored)
+    assert await receives_nothing(broker, subscription)
 
 
 # ── routing ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -298,8 +302,8 @@ async def test_direct_exchange_routes_by_exact_key(broker):
     stages = await broker.subscribe([get_dispatch_queue("stage")], prefetch=10)
     await publish(broker, "s", key="stage")
     await publish(broker, "j")
-    assert texts(await take(jobs, 1)) == ["j"]
-    assert texts(await take(stages, 1)) == ["s"]
+    assert texts(await receive_exactly(jobs, 1)) == ["j"]
+    assert texts(await receive_exactly(stages, 1)) == ["s"]
 
 
 async def test_topic_exchange_copies_to_every_matching_queue(broker):
@@ -307,8 +311,8 @@ async def test_topic_exchange_copies_to_every_matching_queue(broker):
     bob = await broker.subscribe([get_control_queue("bob", "heartbeat")], prefetch=10)
     await publish(broker, "w", key="wake", exchange=CONTROL_EXCHANGE)
     await publish(broker, "h", key="heartbeat", exchange=CONTROL_EXCHANGE)
-    assert texts(await take(alice, 2)) == ["w", "h"]
-    assert texts(await take(bob, 1)) == ["h"]
+    assert texts(await receive_exactly(alice, 2)) == ["w", "h"]
+    assert texts(await receive_exactly(bob, 1)) == ["h"]
 
 
 @pytest.mark.parametrize(
@@ -328,10 +332,10 @@ async def test_topic_patterns(broker, pattern, key, wanted):
     subscription = await broker.subscribe(
         [QueueDeclaration("q", [(EVENTS_EXCHANGE, pattern)], exclusive=True)], prefetch=1
     )
-    sending = broker.publish(order("x", key=key, exchange=EVENTS_EXCHANGE))
+    sending = broker.publish(make_message("x", key=key, exchange=EVENTS_EXCHANGE))
     if wanted:
         await sending
-        await take(subscription, 1)
+        await receive_exactly(subscription, 1)
     else:
         with pytest.raises(UnroutableError):
             await sending
@@ -340,14 +344,14 @@ async def test_topic_patterns(broker, pattern, key, wanted):
 async def test_fanout_exchange_ignores_routing_key(broker):
     dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=10)
     await publish(broker, "p", key="whatever", exchange=DEAD_LETTER_EXCHANGE)
-    assert texts(await take(dead_letters, 1)) == ["p"]
+    assert texts(await receive_exactly(dead_letters, 1)) == ["p"]
 
 
 async def test_queue_with_two_matching_bindings_gets_one_copy(broker):
     queue = QueueDeclaration("both", [(EVENTS_EXCHANGE, "runs"), (EVENTS_EXCHANGE, "#")], exclusive=True)
     subscription = await broker.subscribe([queue], prefetch=10)
     await publish(broker, "a", "b", key="runs", exchange=EVENTS_EXCHANGE)
-    assert texts(await take(subscription, 2)) == ["a", "b"]
+    assert texts(await receive_exactly(subscription, 2)) == ["a", "b"]
 
 
 async def test_one_subscription_consumes_several_queues(broker):
@@ -355,7 +359,7 @@ async def test_one_subscription_consumes_several_queues(broker):
     subscription = await broker.subscribe(shards, prefetch=100)
     for shard in range(5):
         await publish(broker, f"a{shard}", f"b{shard}", key=str(shard), exchange=REPORTS_EXCHANGE)
-    got = await take(subscription, 10)
+    got = await receive_exactly(subscription, 10)
     assert {delivery.queue for delivery in got} == {queue.name for queue in shards}
     for shard in range(5):
         assert [text for text in texts(got) if text.endswith(str(shard))] == [f"a{shard}", f"b{shard}"]
@@ -369,16 +373,16 @@ async def test_delivery_is_by_priority_then_fifo(broker):
     for priority in (0, 5, 9, 5, 0, 9):
         await publish(broker, f"{priority}", priority=priority)
         await publish(broker, f"{priority}'", priority=priority)
-    got = texts(await take(await broker.subscribe([JOBS], prefetch=100), 12))
+    got = texts(await receive_exactly(await broker.subscribe([JOBS], prefetch=100), 12))
     assert got == ["9", "9'", "9", "9'", "5", "5'", "5", "5'", "0", "0'", "0", "0'"]
 
 
 async def test_receive_returns_available_messages_up_to_limit(broker):
     subscription = await broker.subscribe([JOBS], prefetch=100)
     await publish(broker, *"abcde")
-    first = await take(subscription, 2)
+    first = await receive_exactly(subscription, 2)
     assert texts(first) == ["a", "b"]
-    assert texts(await take(subscription, 3)) == ["c", "d", "e"]
+    assert texts(await receive_exactly(subscription, 3)) == ["c", "d", "e"]
 
 
 # ── acknowledging and requeuing ─────────────────────────────────────────────────────────────────────────
@@ -387,19 +391,19 @@ async def test_receive_returns_available_messages_up_to_limit(broker):
 async def test_prefetch_limits_unacknowledged_deliveries(broker):
     subscription = await broker.subscribe([JOBS], prefetch=3)
     await publish(broker, *"abcde")
-    first = await take(subscription, 3)
-    assert await nothing_comes(broker, subscription)
+    first = await receive_exactly(subscription, 3)
+    assert await receives_nothing(broker, subscription)
     await subscription.ack(first[:1])
-    assert texts(await take(subscription, 1)) == ["d"]
+    assert texts(await receive_exactly(subscription, 1)) == ["d"]
 
 
 async def test_only_unacknowledged_messages_are_redelivered(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abcdef")
-    got = await take(subscription, 6)
+    got = await receive_exactly(subscription, 6)
     await subscription.ack([got[4], got[1], got[0]])  # The first two deliveries, and one after a gap.
     await subscription.close()
-    again = await take(await connect().subscribe([JOBS], prefetch=10), 3)
+    again = await receive_exactly(await connect().subscribe([JOBS], prefetch=10), 3)
     assert texts(again) == ["c", "d", "f"]
     assert all(delivery.redelivered for delivery in again)
 
@@ -407,51 +411,51 @@ async def test_only_unacknowledged_messages_are_redelivered(broker, connect):
 async def test_out_of_order_and_repeated_acks_are_harmless(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abcdefgh")
-    got = await take(subscription, 8)
+    got = await receive_exactly(subscription, 8)
     await asyncio.gather(subscription.ack(got[6:]), subscription.ack(got[:3]), subscription.ack([got[5], got[3]]))
     await subscription.ack(got)
     await subscription.ack([])
     await publish(broker, "i")
-    assert texts(await take(subscription, 1)) == ["i"]
+    assert texts(await receive_exactly(subscription, 1)) == ["i"]
 
 
 async def test_requeued_messages_come_first_and_are_marked_redelivered(broker):
     subscription = await broker.subscribe([JOBS], prefetch=2)
     await publish(broker, *"abc")
-    await subscription.requeue(await take(subscription, 2))
-    again = await take(subscription, 2)
+    await subscription.requeue(await receive_exactly(subscription, 2))
+    again = await receive_exactly(subscription, 2)
     assert texts(again) == ["a", "b"]
     assert all(delivery.redelivered for delivery in again)
     await subscription.ack(again)
-    [last] = await take(subscription, 1)
+    [last] = await receive_exactly(subscription, 1)
     assert (last.body, last.redelivered) == (b"c", False)
 
 
 async def test_requeued_message_goes_to_another_consumer(broker, connect):
     greedy = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, "a")
-    held = await take(greedy, 1)
+    held = await receive_exactly(greedy, 1)
     other = await connect().subscribe([JOBS], prefetch=10)
     await greedy.pause()
     await greedy.requeue(held)
-    assert texts(await take(other, 1)) == ["a"]
+    assert texts(await receive_exactly(other, 1)) == ["a"]
 
 
 async def test_ack_and_requeue_after_close_have_no_effect(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, "a")
-    held = await take(subscription, 1)
+    held = await receive_exactly(subscription, 1)
     await subscription.close()
     await subscription.ack(held)
     await subscription.requeue(held)
-    assert texts(await take(await connect().subscribe([JOBS], prefetch=10), 1)) == ["a"]
+    assert texts(await receive_exactly(await connect().subscribe([JOBS], prefetch=10), 1)) == ["a"]
 
 
 async def test_competing_consumers_receive_disjoint_messages(broker, connect):
     one = await broker.subscribe([JOBS], prefetch=5)
     two = await connect().subscribe([JOBS], prefetch=5)
     await publish(broker, *"abcdefghij")
-    got = texts(await take(one, 5)) + texts(await take(two, 5))
+    got = texts(await receive_exactly(one, 5)) + texts(await receive_exactly(two, 5))
     assert sorted(got) == list("abcdefghij")
 
 
@@ -461,16 +465,16 @@ async def test_competing_consumers_receive_disjoint_messages(broker, connect):
 async def test_paused_subscription_returns_prefetched_messages_and_receives_none(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abc")
-    held = await take(subscription, 1)
+    held = await receive_exactly(subscription, 1)
     await subscription.pause()
     other = await connect().subscribe([JOBS], prefetch=10)
-    got = await take(other, 2)
+    got = await receive_exactly(other, 2)
     assert texts(got) == ["b", "c"]
     await other.close()
-    assert await nothing_comes(broker, subscription)
+    assert await receives_nothing(broker, subscription)
     await subscription.ack(held)
     await subscription.resume()
-    assert texts(await take(subscription, 2)) == ["b", "c"]
+    assert texts(await receive_exactly(subscription, 2)) == ["b", "c"]
 
 
 async def test_pausing_and_resuming_twice_is_harmless(broker):
@@ -480,7 +484,7 @@ async def test_pausing_and_resuming_twice_is_harmless(broker):
     for _ in range(2):
         await subscription.resume()
     await publish(broker, "a", "b")
-    assert texts(await take(subscription, 2)) == ["a", "b"]
+    assert texts(await receive_exactly(subscription, 2)) == ["a", "b"]
 
 
 async def test_closing_subscription_interrupts_pending_receive(broker):
@@ -502,26 +506,26 @@ async def test_cancelled_receive_loses_no_message(broker):
     publishing = asyncio.create_task(publish(broker, "a"))
     waiting.cancel()
     await asyncio.wait([waiting, publishing])
-    assert texts(await take(subscription, 1)) == ["a"]
+    assert texts(await receive_exactly(subscription, 1)) == ["a"]
 
 
 async def test_closed_broker_requeues_deliveries_and_rejects_calls(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, "a", "b")
-    await take(subscription, 1)
+    await receive_exactly(subscription, 1)
     await broker.close()
     await broker.close()
     assert not await broker.is_ready()
     assert "closed" in broker.get_error()
     for call in (
-        broker.publish(order()),
+        broker.publish(make_message()),
         broker.declare([JOBS]),
         broker.subscribe([JOBS], prefetch=1),
         subscription.receive(1),
     ):
         with pytest.raises(BrokerUnavailableError, match="closed"):
             await call
-    again = await take(await connect().subscribe([JOBS], prefetch=10), 2)
+    again = await receive_exactly(await connect().subscribe([JOBS], prefetch=10), 2)
     assert texts(again) == ["a", "b"]
 
 
@@ -539,7 +543,7 @@ async def test_redeclaring_queue_keeps_its_messages(broker, connect):
     await broker.declare([JOBS])
     await publish(broker, "a")
     await connect().declare([JOBS, JOBS])
-    assert texts(await take(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]
+    assert texts(await receive_exactly(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]
 
 
 async def test_conflicting_queue_arguments_raise_error_naming_difference(broker):
@@ -549,7 +553,7 @@ async def test_conflicting_queue_arguments_raise_error_naming_difference(broker)
         with pytest.raises(BrokerUnavailableError, match=r"dispatches.job exists with different arguments.*max.length"):
             await call
     await publish(broker, "a")  # The connection is still usable.
-    assert texts(await take(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]
+    assert texts(await receive_exactly(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]
 
 
 async def test_exclusive_queue_belongs_to_one_connection(broker, connect):
@@ -583,7 +587,7 @@ async def test_queue_with_consumer_does_not_expire(broker):
     subscription = await broker.subscribe([brief], prefetch=1)
     await asyncio.sleep(0.3)  # Expiry depends on real time.
     await publish(broker, "a", key="brief")
-    assert texts(await take(subscription, 1)) == ["a"]
+    assert texts(await receive_exactly(subscription, 1)) == ["a"]
 
 
 async def test_closed_subscriptions_are_garbage_collected(broker):
@@ -604,4 +608,4 @@ async def test_subscription_continues_after_reconnect(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     broker.reconnect("the test says so")
     await retry_until_success(lambda: publish(broker, "later"), BrokerUnavailableError)
-    assert texts(await take(subscription, 1, within_s=30)) == ["later"]
+    assert texts(await receive_exactly(subscription, 1, within_s=30)) == ["later"]

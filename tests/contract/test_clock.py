@@ -16,7 +16,7 @@ from tests.support.scheduler_harness import run_sync
 from tests.support.worker_harness import LoopClock
 from warrener.core.clock import Clock, DatabaseSyncedClock, SystemClock
 
-A_WHILE_S = 0.02
+STEP_S = 0.02
 
 
 @dataclass
@@ -24,7 +24,7 @@ class Host:
     """A host on which each process has its own clock object."""
 
     clock: Callable[[], Clock]
-    pass_by: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(A_WHILE_S)  # Real clocks need real time to pass.
+    advance: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(STEP_S)  # Real clocks need real time to pass.
 
 
 def _shared() -> Iterator[Host]:
@@ -40,7 +40,7 @@ def _simulated() -> Iterator[Host]:
     loop, skews = SimLoop(Random(1)), Random(1)
 
     async def pass_by() -> None:
-        loop.now_s += A_WHILE_S
+        loop.now_s += STEP_S
 
     yield Host(lambda: SimClock(loop, timedelta(seconds=skews.uniform(-5, 5))), pass_by)
     loop.close()
@@ -66,9 +66,9 @@ async def test_now_is_in_utc(host: Host) -> None:
 async def test_wall_clock_and_uptime_both_advance(host: Host) -> None:
     clock = host.clock()
     now, boot_s = clock.now(), clock.uptime_s()
-    await host.pass_by()
-    assert clock.now() - now >= timedelta(seconds=0.9 * A_WHILE_S)
-    assert clock.uptime_s() - boot_s >= 0.9 * A_WHILE_S
+    await host.advance()
+    assert clock.now() - now >= timedelta(seconds=0.9 * STEP_S)
+    assert clock.uptime_s() - boot_s >= 0.9 * STEP_S
 
 
 async def test_processes_on_one_host_share_uptime(host: Host) -> None:

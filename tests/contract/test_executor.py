@@ -40,7 +40,7 @@ from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.env_setup.executor import EnvExecutor
 from warrener_services.job_submission.executor import JobExecutor
 
-Section = dict[str, Json]
+Spec = dict[str, Json]
 
 
 @dataclass
@@ -51,30 +51,30 @@ class ExecutorTestbed:
     """
 
     site: SiteLayout
-    again: Callable[[], TaskExecutor]
+    make_executor: Callable[[], TaskExecutor]
     """Creates a new executor, as a restarted worker would."""
-    well: Section
-    fails: Section
-    endless: Section
+    succeeding: Spec
+    failing: Spec
+    endless: Spec
     busy: Callable[[], bool]
-    play: Callable[[Coroutine[Any, Any, None]], None] = asyncio.run
-    ends: Callable[[], object] = lambda: None
+    run: Callable[[Coroutine[Any, Any, None]], None] = asyncio.run
+    close: Callable[[], object] = lambda: None
     printed: list[str] = field(default_factory=list)
 
-    def assignment(self, body: Section, **more: Any) -> Assignment:
-        dispatch = FakeScheduler().make_dispatch(kind=self.again().kind, body=body, **more)
+    def assignment(self, body: Spec, **more: Any) -> Assignment:
+        dispatch = FakeScheduler().make_dispatch(kind=self.make_executor().kind, body=body, **more)
         log = lambda _stream, text, _missing=0: self.printed.append(text)  # noqa: E731
         return Assignment(dispatch, self.site, "0" * 32, InstanceId("b"), None, log)
 
-    async def begun(self, executor: TaskExecutor) -> tuple[Assignment, asyncio.Task[Json]]:
+    async def start_endless(self, executor: TaskExecutor) -> tuple[Assignment, asyncio.Task[Json]]:
         """Start the task that never finishes, and wait until it is running."""
         assignment = self.assignment(self.endless)
-        performing = asyncio.ensure_future(executor.execute(assignment))
-        await wait_until(lambda: self.busy() or performing.done())
-        assert self.busy(), performing
-        return assignment, performing
+        execution = asyncio.ensure_future(executor.execute(assignment))
+        await wait_until(lambda: self.busy() or execution.done())
+        assert self.busy(), execution
+        return assignment, execution
 
-    async def rests(self, assignment: Assignment) -> None:
+    async def wait_until_idle(self, assignment: Assignment) -> None:
         """Wait until nothing is running, unless the assignment reports a lingering thread.
 
         A killed process takes a moment to exit.
@@ -94,7 +94,7 @@ def jobs(directory: Path) -> Iterator[ExecutorTestbed]:
         target = LocalTarget(site.attempts_dir)
         return JobExecutor(target, secrets, site=site, worker=WorkerName("w"))
 
-    def shell(script: str) -> Section:
+    def shell(script: str) -> Spec:
         return {"argv": ["/bin/sh", "-c", script]}
 
     endless = shell(f"echo $$ >{pid}.new; mv {pid}.new {pid}; exec sleep 600")
@@ -105,7 +105,7 @@ def jobs(directory: Path) -> Iterator[ExecutorTestbed]:
 
 
 def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
-    worker, at_work, may_end = Worker("tried"), threading.Event(), threading.Event()
+    worker, running, may_end = Worker("tried"), threading.Event(), threading.Event()
 
     @worker.function
     def well() -> int:
@@ -117,17 +117,17 @@ def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
 
     @worker.function
     async def waits() -> None:
-        at_work.set()
+        running.set()
         try:
             await asyncio.sleep(600)
         finally:
-            at_work.clear()
+            running.clear()
 
     @worker.function
     def holds() -> None:
-        at_work.set()
+        running.set()
         may_end.wait(60)
-        at_work.clear()
+        running.clear()
 
     threads, made = CallThreadPool(2), list[CallExecutor]()
 
@@ -142,15 +142,15 @@ def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
         threads.shutdown()
 
     names = ("well", "fails", "holds" if blocks else "waits")
-    bodies: list[Section] = [{"function": f"tried.{name}", "args": {}} for name in names]
-    yield ExecutorTestbed(SiteLayout("here", Path()), again, *bodies, busy=at_work.is_set, ends=end)
+    bodies: list[Spec] = [{"function": f"tried.{name}", "args": {}} for name in names]
+    yield ExecutorTestbed(SiteLayout("here", Path()), again, *bodies, busy=running.is_set, close=end)
 
 
 def staging(directory: Path) -> Iterator[ExecutorTestbed]:
     site = SiteLayout("here", directory / "site")
     with WebServer().serve() as web:
         web.pages |= {"/a": FakeResponse(b"a"), "/slow": FakeResponse(b"x" * 4_000_000, stalls=True)}
-        items: list[Section] = [{"items": [{"from": web.url(path), "to": "x"}]} for path in ("/a", "/none", "/slow")]
+        items: list[Spec] = [{"items": [{"from": web.url(path), "to": "x"}]} for path in ("/a", "/none", "/slow")]
         arriving = site.root / "runs"
         yield ExecutorTestbed(
             site, lambda: StageExecutor(open_transfers(site, stage_hosts=("127.0.0.1",))), *items,
@@ -166,12 +166,12 @@ def environments(directory: Path) -> Iterator[ExecutorTestbed]:
     }.items():
         (directory / name).mkdir()
         (directory / name / "setup.py").write_text(build)
-    wanted: list[Section] = [
+    specs: list[Spec] = [
         {"requirements": some}
         for some in ([], [f"broken @ file://{directory}/broken"], [f"slow @ file://{directory}/slow"])
     ]
     yield ExecutorTestbed(
-        site, lambda: EnvExecutor(SiteSettings(site_root=site.root)), *wanted,
+        site, lambda: EnvExecutor(SiteSettings(site_root=site.root)), *specs,
         busy=lambda: pid.exists() and pid.read_text() != "" and _is_alive(int(pid.read_text())),
     )  # fmt: skip
 
@@ -186,21 +186,21 @@ BEHAVIORS = {
 def simulated(_directory: Path, *, kind: TaskKind) -> Iterator[ExecutorTestbed]:
     loop = SimLoop(Random(1))
     trace = Trace(loop.time)
-    ledger, site = executors.ExecutionLog(loop, trace), SiteLayout("here", Path())
-    runners = executors.SimJobRunners("w", loop, ledger, Random(1))
+    execution_log, site = executors.ExecutionLog(loop, trace), SiteLayout("here", Path())
+    runners = executors.SimJobRunners("w", loop, execution_log, Random(1))
 
     def again() -> TaskExecutor:
         if kind is TaskKind.JOB:
             return executors.SimJobExecutor(runners, site, loop, Random(1))
-        return executors.SimInProcessExecutor(kind, "w", ledger, Random(1))
+        return executors.SimInProcessExecutor(kind, "w", execution_log, Random(1))
 
-    bodies: list[Section] = [{"does": name} for name in BEHAVIORS]
+    bodies: list[Spec] = [{"does": name} for name in BEHAVIORS]
     yield ExecutorTestbed(
-        site, again, *bodies, busy=lambda: bool(ledger.active), play=loop.run_until_complete, ends=loop.close
+        site, again, *bodies, busy=lambda: bool(execution_log.active), run=loop.run_until_complete, close=loop.close
     )
 
 
-PLACES: dict[str, Callable[[Path], Iterator[ExecutorTestbed]]] = {
+TESTBEDS: dict[str, Callable[[Path], Iterator[ExecutorTestbed]]] = {
     "jobs": jobs,
     "calls": lambda folder: calls(folder, blocks=False),
     "calls that block": lambda folder: calls(folder, blocks=True),
@@ -218,14 +218,14 @@ def _is_alive(pid: int) -> bool:
         return False
 
 
-@pytest.fixture(params=PLACES)
+@pytest.fixture(params=TESTBEDS)
 def testbed(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[ExecutorTestbed]:
     monkeypatch.setattr(executors.TaskBehavior, "draw", lambda _rng, dispatch: BEHAVIORS[dispatch.body["does"]])
-    for place in PLACES[request.param](tmp_path):
+    for place in TESTBEDS[request.param](tmp_path):
         yield place
-        place.ends()
+        place.close()
 
 
 # ── contract ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -233,17 +233,17 @@ def testbed(
 
 def test_successful_task_returns_output_also_when_repeated(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
-        assignment = testbed.assignment(testbed.well)
+        assignment = testbed.assignment(testbed.succeeding)
         for _ in range(2):  # The second execution simulates a crash or a redelivery.
-            assert await testbed.again().execute(assignment) is not None
+            assert await testbed.make_executor().execute(assignment) is not None
 
-    testbed.play(scenario())
+    testbed.run(scenario())
 
 
 @pytest.mark.parametrize("testbed", ["jobs", "staging"], indirect=True)
 def test_task_of_named_project_runs_in_project_directory(testbed: ExecutorTestbed) -> None:
-    assignment = testbed.assignment(testbed.well, project="physics")
-    testbed.play(testbed.again().execute(assignment))
+    assignment = testbed.assignment(testbed.succeeding, project="physics")
+    testbed.run(testbed.make_executor().execute(assignment))
     runs = testbed.site.root / "runs"
     assert [*runs.glob("*"), *runs.glob("*/*")] == [runs / "physics", runs / "physics" / assignment.dispatch.run]
 
@@ -251,35 +251,35 @@ def test_task_of_named_project_runs_in_project_directory(testbed: ExecutorTestbe
 def test_failing_task_raises_error(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
         with pytest.raises((TaskFailedError, ValueError)):  # A function's exception is propagated unchanged.
-            await testbed.again().execute(testbed.assignment(testbed.fails))
+            await testbed.make_executor().execute(testbed.assignment(testbed.failing))
 
-    testbed.play(scenario())
+    testbed.run(scenario())
 
 
 def test_stopped_task_leaves_nothing_running(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
-        assignment, performing = await testbed.begun(testbed.again())
+        assignment, execution = await testbed.start_endless(testbed.make_executor())
         assignment.stop_reason = "cancelled"
-        performing.cancel()
+        execution.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await performing
-        await testbed.rests(assignment)
+            await execution
+        await testbed.wait_until_idle(assignment)
 
-    testbed.play(scenario())
+    testbed.run(scenario())
 
 
 @pytest.mark.parametrize("after_s", [0, 0.1], ids=["stopped at once", "stopped later"])
 def test_only_recoverable_tasks_survive_worker_shutdown(testbed: ExecutorTestbed, after_s: float) -> None:
     async def scenario() -> None:
-        executor = testbed.again()
-        assignment, performing = await testbed.begun(executor)
-        performing.cancel()
+        executor = testbed.make_executor()
+        assignment, execution = await testbed.start_endless(executor)
+        execution.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await performing
-        later = testbed.again()
+            await execution
+        later = testbed.make_executor()
         left = await later.recover() if isinstance(later, RecoverableExecutor) else ()
         if not left:
-            await testbed.rests(assignment)
+            await testbed.wait_until_idle(assignment)
             return
         assert testbed.busy()
         (again,) = left
@@ -290,17 +290,17 @@ def test_only_recoverable_tasks_survive_worker_shutdown(testbed: ExecutorTestbed
         joined.cancel()
         with pytest.raises(asyncio.CancelledError):
             await joined
-        await testbed.rests(again)
+        await testbed.wait_until_idle(again)
         assert isinstance(later, RecoverableExecutor)
         await later.clean_up(again.ref)
         assert list(await later.recover()) == []
 
-    testbed.play(scenario())
+    testbed.run(scenario())
 
 
 def test_cancelled_lightweight_task_invokes_callback_once(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
-        executor, ends = testbed.again(), list[BaseException | None]()
+        executor, ends = testbed.make_executor(), list[BaseException | None]()
         assignment = testbed.assignment(testbed.endless)
         if not isinstance(executor, LightweightExecutor):
             return
@@ -311,15 +311,15 @@ def test_cancelled_lightweight_task_invokes_callback_once(testbed: ExecutorTestb
         await wait_until(testbed.busy)
         begun.cancel()
         await wait_until(lambda: ends)
-        await testbed.rests(assignment)
+        await testbed.wait_until_idle(assignment)
         assert [type(error) for error in ends] == [asyncio.CancelledError]
 
-    testbed.play(scenario())
+    testbed.run(scenario())
 
 
 def test_full_log_is_none_for_task_that_never_started(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
-        if isinstance(executor := testbed.again(), LogRetainingExecutor):
-            assert await executor.read_full_log(testbed.assignment(testbed.well).ref, 0) is None
+        if isinstance(executor := testbed.make_executor(), LogRetainingExecutor):
+            assert await executor.read_full_log(testbed.assignment(testbed.succeeding).ref, 0) is None
 
-    testbed.play(scenario())
+    testbed.run(scenario())

@@ -24,70 +24,70 @@ SOON = timedelta(milliseconds=300)
 class Pool:
     """A `Membership` whose cluster contains at least the local member, named `own`."""
 
-    gossip: Membership
-    own: str
+    membership: Membership
+    local_name: str
 
 
 @pytest.fixture(params=["fake", pytest.param("serf", marks=pytest.mark.serf)])
 async def pool(request: pytest.FixtureRequest) -> AsyncIterator[Pool]:
     if request.param == "fake":
         member = Member("warren-1", MemberStatus.ALIVE, "127.0.0.1:7946")
-        gossip: Membership = FakeMembership([member], local_name=member.name, snapshot_interval=SOON)
-        yield Pool(gossip, member.name)
-        await gossip.close()
+        membership: Membership = FakeMembership([member], local_name=member.name, snapshot_interval=SOON)
+        yield Pool(membership, member.name)
+        await membership.close()
         return
     agent: SerfAgent = request.getfixturevalue("serf_agent")
-    gossip = SerfMembership("127.0.0.1", agent.rpc_port, auth_key=agent.rpc_auth, snapshot_interval=SOON)
-    yield Pool(gossip, agent.name)
-    mender = SerfMembership("127.0.0.1", agent.rpc_port, auth_key=agent.rpc_auth)
-    await mender.set_tags({"role": None, "free": None})
-    await mender.close()
-    await gossip.close()
+    membership = SerfMembership("127.0.0.1", agent.rpc_port, auth_key=agent.rpc_auth, snapshot_interval=SOON)
+    yield Pool(membership, agent.name)
+    cleanup_client = SerfMembership("127.0.0.1", agent.rpc_port, auth_key=agent.rpc_auth)
+    await cleanup_client.set_tags({"role": None, "free": None})
+    await cleanup_client.close()
+    await membership.close()
 
 
 async def test_members_are_listed_with_status_and_address(pool):
-    (member,) = [m for m in await pool.gossip.list_members() if m.name == pool.own]
+    (member,) = [m for m in await pool.membership.list_members() if m.name == pool.local_name]
     assert member.status is MemberStatus.ALIVE
     assert member.address.startswith("127.0.0.1:")
 
 
 async def test_local_name_is_member_name(pool):
-    assert await pool.gossip.get_local_name() == pool.own
+    assert await pool.membership.get_local_name() == pool.local_name
 
 
 async def test_local_tags_can_be_read_back(pool):
-    await pool.gossip.set_tags({"free": "3"})
-    assert dict(await pool.gossip.get_local_tags()) == {"free": "3"}
-    await pool.gossip.set_tags({"free": None})
-    assert dict(await pool.gossip.get_local_tags()) == {}
+    await pool.membership.set_tags({"free": "3"})
+    assert dict(await pool.membership.get_local_tags()) == {"free": "3"}
+    await pool.membership.set_tags({"free": None})
+    assert dict(await pool.membership.get_local_tags()) == {}
 
 
 async def test_watch_starts_with_snapshot_and_repeats_it(pool):
-    async with aclosing(pool.gossip.watch_changes()) as changes, asyncio.timeout(10):
+    async with aclosing(pool.membership.watch_changes()) as changes, asyncio.timeout(10):
         first = await anext(changes)
         assert first.is_snapshot
-        assert pool.own in {member.name for member in first.members}
+        assert pool.local_name in {member.name for member in first.members}
         async for change in changes:
             if change.is_snapshot:
                 break
 
 
 async def test_tags_can_be_set_and_removed(pool):
-    await pool.gossip.set_tags({"role": "job", "free": "3"})
+    await pool.membership.set_tags({"role": "job", "free": "3"})
     assert await own_tags(pool) == {"role": "job", "free": "3"}
-    await pool.gossip.set_tags({"role": None, "free": "2"})
+    await pool.membership.set_tags({"role": None, "free": "2"})
     assert await own_tags(pool) == {"free": "2"}
 
 
 async def test_removing_unknown_tag_does_nothing(pool):
-    await pool.gossip.set_tags({"never": None})
+    await pool.membership.set_tags({"never": None})
     assert await own_tags(pool) == {}
 
 
 async def test_tag_update_is_reported_as_change(pool):
-    async with aclosing(pool.gossip.watch_changes()) as changes, asyncio.timeout(10):
+    async with aclosing(pool.membership.watch_changes()) as changes, asyncio.timeout(10):
         await anext(changes)
-        await pool.gossip.set_tags({"role": "stage"})
+        await pool.membership.set_tags({"role": "stage"})
         async for change in changes:
             if not change.is_snapshot:
                 break
@@ -96,22 +96,22 @@ async def test_tag_update_is_reported_as_change(pool):
 
 
 async def test_oversized_tags_are_rejected_and_change_nothing(pool):
-    await pool.gossip.set_tags({"free": "1"})
+    await pool.membership.set_tags({"free": "1"})
     with pytest.raises(InvalidRequestError, match="512"):
-        await pool.gossip.set_tags({"role": "x" * 600})
+        await pool.membership.set_tags({"role": "x" * 600})
     assert await own_tags(pool) == {"free": "1"}
 
 
 async def test_tag_size_limit_is_exact(pool):
-    await pool.gossip.set_tags({"role": "w", "free": "x" * 495})
+    await pool.membership.set_tags({"role": "w", "free": "x" * 495})
     with pytest.raises(InvalidRequestError):
-        await pool.gossip.set_tags({"role": "w", "free": "x" * 496})
+        await pool.membership.set_tags({"role": "w", "free": "x" * 496})
 
 
 async def test_concurrent_watchers_receive_same_snapshot(pool):
     async with (
-        aclosing(pool.gossip.watch_changes()) as one,
-        aclosing(pool.gossip.watch_changes()) as other,
+        aclosing(pool.membership.watch_changes()) as one,
+        aclosing(pool.membership.watch_changes()) as other,
         asyncio.timeout(10),
     ):
         assert await anext(one) == await anext(other)
@@ -121,39 +121,39 @@ async def test_close_fails_watchers_and_requests_with_unavailable_error(pool):
     seen = asyncio.Event()
 
     async def watch() -> None:
-        async for _ in pool.gossip.watch_changes():
+        async for _ in pool.membership.watch_changes():
             seen.set()
 
     async with asyncio.timeout(10):
         watching = asyncio.create_task(watch())
         await seen.wait()
-        await pool.gossip.close()
+        await pool.membership.close()
         with pytest.raises(MembershipUnavailableError):
             await watching
         with pytest.raises(MembershipUnavailableError):
-            await pool.gossip.list_members()
-        await pool.gossip.close()
+            await pool.membership.list_members()
+        await pool.membership.close()
 
 
 async def own_tags(pool: Pool) -> dict[str, str]:
-    (member,) = [member for member in await pool.gossip.list_members() if member.name == pool.own]
+    (member,) = [member for member in await pool.membership.list_members() if member.name == pool.local_name]
     return dict(member.tags)
 
 
 async def test_empty_static_membership_has_no_name_and_ignores_tags():
-    gossip = open_membership("static://")
-    assert await gossip.get_local_name() is None
-    await gossip.set_tags({"role": "job"})
-    assert await gossip.list_members() == ()
-    assert await anext(gossip.watch_changes()) == MembershipChange((), is_snapshot=True)
+    membership = open_membership("static://")
+    assert await membership.get_local_name() is None
+    await membership.set_tags({"role": "job"})
+    assert await membership.list_members() == ()
+    assert await anext(membership.watch_changes()) == MembershipChange((), is_snapshot=True)
 
 
 async def test_open_does_not_connect_and_repr_hides_key():
-    gossip = open_membership("serf://s3cr%40t@127.0.0.1:1")
-    assert "s3cr" not in repr(gossip) + repr(vars(gossip))
+    membership = open_membership("serf://s3cr%40t@127.0.0.1:1")
+    assert "s3cr" not in repr(membership) + repr(vars(membership))
     with pytest.raises(MembershipUnavailableError, match=r"127\.0\.0\.1:1 cannot be reached"):
-        await gossip.list_members()
-    await gossip.close()
+        await membership.list_members()
+    await membership.close()
 
 
 @pytest.mark.parametrize(

@@ -16,11 +16,11 @@ from warrener.messages.dispatches import SlotLimit
 from warrener.messages.heartbeats import EndedInstance
 from warrener.worker.persistence.spool import DirectorySpool, WorkerStorage
 
-Again = Callable[[], WorkerStorage]
+StorageFactory = Callable[[], WorkerStorage]
 
 
 @pytest.fixture(params=["a folder", "memory", "simulated"])
-def again(request: pytest.FixtureRequest, tmp_path: Path) -> Again:
+def open_storage(request: pytest.FixtureRequest, tmp_path: Path) -> StorageFactory:
     """Provide a function that opens the same worker's storage, as each new worker instance does."""
     if request.param == "a folder":
         return lambda: DirectorySpool(tmp_path / "spool" / "w1")
@@ -28,41 +28,41 @@ def again(request: pytest.FixtureRequest, tmp_path: Path) -> Again:
     return lambda: stored
 
 
-async def test_reports_are_stored_until_deleted(again: Again) -> None:
-    assert list(await again().load()) == []
-    await again().put([make_spooled_report(0), make_spooled_report(1)])
-    await again().put([make_spooled_report(1, "newer")])
-    assert sorted(await again().load(), key=lambda one: one.report.n) == [
+async def test_reports_are_stored_until_deleted(open_storage: StorageFactory) -> None:
+    assert list(await open_storage().load()) == []
+    await open_storage().put([make_spooled_report(0), make_spooled_report(1)])
+    await open_storage().put([make_spooled_report(1, "newer")])
+    assert sorted(await open_storage().load(), key=lambda one: one.report.n) == [
         make_spooled_report(0),
         make_spooled_report(1, "newer"),
     ]
-    await again().delete([make_spooled_report(0).ref, make_spooled_report(7).ref])
-    assert list(await again().load()) == [make_spooled_report(1, "newer")]
+    await open_storage().delete([make_spooled_report(0).ref, make_spooled_report(7).ref])
+    assert list(await open_storage().load()) == [make_spooled_report(1, "newer")]
 
 
-async def test_ended_instances_are_stored_until_deleted(again: Again) -> None:
+async def test_ended_instances_are_stored_until_deleted(open_storage: StorageFactory) -> None:
     dispatch = FakeScheduler().make_dispatch(0)
     instances = [
         EndedInstance(run=dispatch.run, n=0, attempt=1, instance_id=instance_id, token="0" * 32)
         for instance_id in ("b1", "b2")
     ]  # type: ignore[arg-type]
     for instance in (*instances, instances[0]):
-        await again().save_instance(instance)
-    assert sorted(await again().list_instances(), key=lambda instance: instance.instance_id) == instances
-    await again().delete_instances([instances[0].instance_id])
-    await again().delete_instances([instances[0].instance_id])
-    assert list(await again().list_instances()) == instances[1:]
+        await open_storage().save_instance(instance)
+    assert sorted(await open_storage().list_instances(), key=lambda instance: instance.instance_id) == instances
+    await open_storage().delete_instances([instances[0].instance_id])
+    await open_storage().delete_instances([instances[0].instance_id])
+    assert list(await open_storage().list_instances()) == instances[1:]
 
 
-async def test_latest_slot_limit_is_stored(again: Again) -> None:
-    assert await again().load_limit() is None
+async def test_latest_slot_limit_is_stored(open_storage: StorageFactory) -> None:
+    assert await open_storage().load_limit() is None
     for slots in (3, 2):
-        await again().save_limit(SlotLimit(slots=slots))
-    limit = await again().load_limit()
+        await open_storage().save_limit(SlotLimit(slots=slots))
+    limit = await open_storage().load_limit()
     assert limit is not None
     assert limit.slots == 2
 
 
-async def test_journal_survives_worker_restart(again: Again) -> None:
-    (await again().open_journal())[0:2] = b"ab"
-    assert bytes((await again().open_journal())[0:2]) == b"ab"
+async def test_journal_survives_worker_restart(open_storage: StorageFactory) -> None:
+    (await open_storage().open_journal())[0:2] = b"ab"
+    assert bytes((await open_storage().open_journal())[0:2]) == b"ab"

@@ -28,7 +28,7 @@ class AlertsTestbed:
     directory: Path
     environment: dict[str, str] = field(default_factory=dict)
 
-    async def types(self, *args: str) -> tuple[int, str, str]:
+    async def run(self, *args: str) -> tuple[int, str, str]:
         process = await asyncio.create_subprocess_exec(
             _COMMAND, *args, cwd=self.directory, env=self._environment(), stdout=-1, stderr=-1
         )
@@ -87,38 +87,38 @@ async def test_failure_alert_is_emailed_listed_acknowledged_and_resolved_by_retr
 ) -> None:
     (testbed.directory / "bad.yaml").write_text(BAD)
     async with testbed.up():
-        _, run, _ = await testbed.types("submit", "bad.yaml")
+        _, run, _ = await testbed.run("submit", "bad.yaml")
         (mail,) = await server.wait_for_mails(1)
         assert mail["Subject"].startswith(f"[warrener] Task failed: {run.strip()}/boom")
         assert "exit code 3" in mail.get_body(("plain",)).get_content()
         assert "dead" in mail.get_body(("html",)).get_content()
 
-        _, listed, _ = await testbed.types("admin", "alerts", "list", "--open", "--json")
+        _, listed, _ = await testbed.run("admin", "alerts", "list", "--open", "--json")
         (alert,) = json.loads(listed)
         assert (alert["kind"], alert["severity"]) == ("task-failed", "error")
         number = str(alert["id"])
-        code, text, _ = await testbed.types("admin", "alerts", "ack", number, "it is on purpose", "--as", "ada")
+        code, text, _ = await testbed.run("admin", "alerts", "ack", number, "it is on purpose", "--as", "ada")
         assert (code, text) == (
             0,
             f"Alert {number} acknowledged by ada. A notification is still sent when it resolves.\n",
         )
-        code, _, error = await testbed.types("admin", "alerts", "ack", number)
+        code, _, error = await testbed.run("admin", "alerts", "ack", number)
         assert (code, "already acknowledged by ada: it is on purpose" in error) == (2, True)
-        _, listed, _ = await testbed.types("admin", "alerts", "list", "--open")
+        _, listed, _ = await testbed.run("admin", "alerts", "list", "--open")
         assert listed == "No open alerts.\n"
 
-        await testbed.types("rerun", run.strip())
+        await testbed.run("rerun", run.strip())
         await server.wait_until(lambda: any("retried)" in mail["Subject"] for mail in server.mails))
-        _, displayed, _ = await testbed.types("admin", "alerts", "show", number)
+        _, displayed, _ = await testbed.run("admin", "alerts", "show", number)
         for args in ("boom is being retried.", "by ada", "it is on purpose", "dead"):
             assert args in displayed
-        code, _, error = await testbed.types("admin", "alerts", "show", "999")
+        code, _, error = await testbed.run("admin", "alerts", "show", "999")
         assert (code, "there is no alert 999" in error) == (2, True)
 
 
 async def test_alerts_test_command_reports_delivery_result(testbed: AlertsTestbed, server: MailServer) -> None:
     async with testbed.up():
-        code, text, _ = await testbed.types("admin", "alerts", "test")
+        code, text, _ = await testbed.run("admin", "alerts", "test")
         assert code == 0
         assert text == (
             "ada@example.org: sent: 127.0.0.1:1: cannot be reached: Connection refused;"
@@ -126,22 +126,22 @@ async def test_alerts_test_command_reports_delivery_result(testbed: AlertsTestbe
         )
         assert server.mails[0]["Subject"].startswith("[warrener] Test: ")
         server.answers = {"ada@example.org": "550 5.1.1 no such user"}
-        code, text, _ = await testbed.types("admin", "alerts", "test")
+        code, text, _ = await testbed.run("admin", "alerts", "test")
         assert code == 1
         assert "it refused the recipient: 550 5.1.1 no such user" in text
-        _, listed, _ = await testbed.types("admin", "alerts", "list", "--open")
+        _, listed, _ = await testbed.run("admin", "alerts", "list", "--open")
         assert listed == "No open alerts.\n"
 
 
 async def test_alerts_test_command_fails_without_recipients(testbed: AlertsTestbed) -> None:
     async with testbed.up():
-        code, _, error = await testbed.types("admin", "alerts", "test")
+        code, _, error = await testbed.run("admin", "alerts", "test")
         assert (code, "Alerts have no recipient. Set WARRENER_MAIL_TO" in error) == (1, True)
 
 
 async def test_invalid_email_settings_are_reported_at_startup(testbed: AlertsTestbed) -> None:
     testbed.environment["WARRENER_MAIL_SERVERS"] = "plain://mail.example.org:25"
-    code, _, error = await testbed.types("up")
+    code, _, error = await testbed.run("up")
     assert code != 0
     assert "WARRENER_MAIL_SERVERS: mail.example.org: email without TLS is allowed only to this host" in error
 
@@ -161,7 +161,7 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
             await client.set_email_address(f"{owner}@example.org", owner=owner)
         await server.wait_for_mails(2)
         code = reported("bob").partition("admin emails confirm ")[2].split()[0]
-        assert "sent to bob@example.org" in (await testbed.types("admin", "emails", "confirm", code))[1]
+        assert "sent to bob@example.org" in (await testbed.run("admin", "emails", "confirm", code))[1]
         assert "no confirmed email address" in (await client.submit(flow("untold", "ended", "true"), owner="eve")).note
         await (await client.submit(flow("untold", "failed", "sleep 0.1", deadline="0.01s"), owner="bob")).wait()
         await client.submit_many(flow("fine", "ended", "true"), [{}] * 6, owner="bob")

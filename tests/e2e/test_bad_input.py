@@ -29,21 +29,21 @@ def double(x: int) -> int:
 class MistakeTerminal(Terminal):
     """A terminal with helpers for entering invalid input."""
 
-    def writes(self, name: str, text: str | bytes) -> str:
+    def write_file(self, name: str, text: str | bytes) -> str:
         (self.directory / name).write_bytes(text if isinstance(text, bytes) else text.encode())
         return name
 
-    def refused(self, *args: str, code: int = 2, **given: str) -> str:
+    def run_expecting_error(self, *args: str, code: int = 2, **given: str) -> str:
         """Run a command that must fail without a traceback, and return its output."""
         done = self.run(*args, **given)
-        reported = done.stdout + done.stderr
-        assert done.returncode == code, reported
-        assert "Traceback" not in reported
-        return reported
+        output = done.stdout + done.stderr
+        assert done.returncode == code, output
+        assert "Traceback" not in output
+        return output
 
-    def runs_to_its_end(self, tasks: str) -> str:
+    def run_tasks(self, tasks: str) -> str:
         """Submit a workflow with these tasks, wait for the run to finish, and return the output of `status`."""
-        done = self.run("submit", self.writes("now.yaml", f"workflow: now\ntasks:\n{tasks}"), "--watch")
+        done = self.run("submit", self.write_file("now.yaml", f"workflow: now\ntasks:\n{tasks}"), "--watch")
         assert done.returncode in (0, 1), done.stderr
         run = next(line.split()[0] for line in done.stdout.splitlines())
         return self.run("status", run).stdout
@@ -85,43 +85,45 @@ WRONG_FILES = {
 @pytest.mark.parametrize("name", WRONG_FILES)
 def test_invalid_workflow_is_rejected_with_file_and_line(offline: MistakeTerminal, name: str) -> None:
     text, *expected = WRONG_FILES[name]
-    reported = offline.refused("validate", offline.writes(f"{name}.yaml", f"workflow: wrong\n{text}"))
+    output = offline.run_expecting_error("validate", offline.write_file(f"{name}.yaml", f"workflow: wrong\n{text}"))
     for args in expected:
-        assert args in reported
+        assert args in output
 
 
 def test_empty_binary_or_missing_workflow_file_is_reported(offline: MistakeTerminal) -> None:
-    assert "is empty" in offline.refused("submit", offline.writes("empty.yaml", ""))
-    assert "UTF-8" in offline.refused("submit", offline.writes("binary.yaml", b"workflow: \xff\xfe"))
-    assert "is a directory" in offline.refused("submit", ".")
-    assert "No such file" in offline.refused("submit", "nowhere.yaml")
+    assert "is empty" in offline.run_expecting_error("submit", offline.write_file("empty.yaml", ""))
+    assert "UTF-8" in offline.run_expecting_error("submit", offline.write_file("binary.yaml", b"workflow: \xff\xfe"))
+    assert "is a directory" in offline.run_expecting_error("submit", ".")
+    assert "No such file" in offline.run_expecting_error("submit", "nowhere.yaml")
 
 
 def test_invalid_parameters_are_reported(terminal: MistakeTerminal) -> None:
     text = "workflow: p\nparams: {n: {type: integer}}\ntasks: {a: {job: {argv: [echo, '{{ params.n }}']}}}\n"
-    file = terminal.writes("p.yaml", text)
-    assert "params.n: this parameter is required" in terminal.refused("submit", file)
-    assert "expected a whole number" in terminal.refused("submit", file, "-p", "n=many")
-    assert "no such parameter; did you mean 'n'" in terminal.refused("submit", file, "-p", "n=1", "-p", "nn=1")
-    assert "n is set more than once" in terminal.refused("submit", file, "-p", "n=1", "-p", "n=2")
-    assert "invalid YAML value" in terminal.refused("submit", file, "-p", "n=[1,")
+    file = terminal.write_file("p.yaml", text)
+    assert "params.n: this parameter is required" in terminal.run_expecting_error("submit", file)
+    assert "expected a whole number" in terminal.run_expecting_error("submit", file, "-p", "n=many")
+    assert "no such parameter; did you mean 'n'" in terminal.run_expecting_error(
+        "submit", file, "-p", "n=1", "-p", "nn=1"
+    )
+    assert "n is set more than once" in terminal.run_expecting_error("submit", file, "-p", "n=1", "-p", "n=2")
+    assert "invalid YAML value" in terminal.run_expecting_error("submit", file, "-p", "n=[1,")
 
 
 def test_unknown_run_task_or_attempt_is_reported(terminal: MistakeTerminal) -> None:
-    assert "there is no run" in terminal.refused("status", "zzzzzzzzzzzzzzzz")
-    assert "there is no run z" in terminal.refused("cancel", "z")
-    run = terminal.run("submit", terminal.writes("ok.yaml", "workflow: ok\ntasks: {a: {job: {argv: ['true']}}}\n"))
+    assert "there is no run" in terminal.run_expecting_error("status", "zzzzzzzzzzzzzzzz")
+    assert "there is no run z" in terminal.run_expecting_error("cancel", "z")
+    run = terminal.run("submit", terminal.write_file("ok.yaml", "workflow: ok\ntasks: {a: {job: {argv: ['true']}}}\n"))
     assert run.returncode == 0, run.stderr
     name = run.stdout.strip()
-    assert "has no task 'b'" in terminal.refused("status", f"{name}/b")
-    assert "has no attempt 7" in terminal.refused("logs", name, "a", "--attempt", "7")
+    assert "has no task 'b'" in terminal.run_expecting_error("status", f"{name}/b")
+    assert "has no attempt 7" in terminal.run_expecting_error("logs", name, "a", "--attempt", "7")
 
 
 # ── jobs, staging, environments, calls ──────────────────────────────────────────────────────────────────────────
 
 
 def test_failing_jobs_report_reason_and_do_not_affect_others(terminal: MistakeTerminal) -> None:
-    reported = terminal.runs_to_its_end(r"""
+    output = terminal.run_tasks(r"""
   nocommand: {job: {argv: [no-such-command]}}
   exits: {job: {shell: "for i in $(seq 40); do echo line $i >&2; done; exit 7"}}
   ugly: {job: {shell: "printf '\\377\\033[31mred\\033[0m' >&2; exit 1"}}
@@ -134,17 +136,17 @@ def test_failing_jobs_report_reason_and_do_not_affect_others(terminal: MistakeTe
   output: {job: {shell: "echo '{\"x\": 1}' > $WARRENER_OUTPUT"}}
   uses: {job: {argv: [echo, "{{ tasks.output.output.y }}"]}}
 """)
-    assert "no-such-command cannot be started: there is no such file" in reported
-    assert "exit code 7 · line" in reported
-    assert "line 40" in reported
-    assert "�red" in reported
-    assert "\x1b" not in reported
-    assert reported.count("it ran longer than its timeout of 1 s and was stopped") == 2
-    assert "(WARRENER_OUTPUT) is not JSON" in reported
-    assert "is larger than 65536 bytes" in reported
-    assert "tasks.output.output has no 'y'; it has x" in reported
+    assert "no-such-command cannot be started: there is no such file" in output
+    assert "exit code 7 · line" in output
+    assert "line 40" in output
+    assert "�red" in output
+    assert "\x1b" not in output
+    assert output.count("it ran longer than its timeout of 1 s and was stopped") == 2
+    assert "(WARRENER_OUTPUT) is not JSON" in output
+    assert "is larger than 65536 bytes" in output
+    assert "tasks.output.output has no 'y'; it has x" in output
     for fine in ("forks", "reads", "output"):
-        assert any(line.startswith(fine) and "succeeded" in line for line in reported.splitlines()), reported
+        assert any(line.startswith(fine) and "succeeded" in line for line in output.splitlines()), output
     assert not _is_running(["sleep", "3333"])
 
 
@@ -158,8 +160,8 @@ def _is_running(command: list[str]) -> bool:
 
 
 def test_failing_staging_environment_and_call_tasks_report_reason(terminal: MistakeTerminal) -> None:
-    terminal.writes("there.txt", "there")
-    reported = terminal.runs_to_its_end(f"""
+    terminal.write_file("there.txt", "there")
+    output = terminal.run_tasks(f"""
   missing: {{stage: [{{from: "file:nowhere.txt", to: a}}]}}
   folder: {{stage: [{{from: "file:state", to: b}}]}}
   corrupt: {{stage: [{{from: "file:there.txt", to: c, sha256: {"ab" * 32}}}]}}
@@ -171,16 +173,16 @@ def test_failing_staging_environment_and_call_tasks_report_reason(terminal: Mist
   function: {{call: {{function: numbers.triple, args: {{x: 1}}}}}}
 """)
     for args in ("missing", "folder", "corrupt", "outside", "private", "nopython", "badlock", "arguments", "function"):
-        assert any(line.startswith(args) and "failed" in line for line in reported.splitlines()), reported
-    assert "there is no Python 3.19" in reported
-    assert "is outside the directories that staging may read" in reported
+        assert any(line.startswith(args) and "failed" in line for line in output.splitlines()), output
+    assert "there is no Python 3.19" in output
+    assert "is outside the directories that staging may read" in output
 
 
 # ── services and their settings ─────────────────────────────────────────────────────────────────────────────────
 
 
 def test_second_up_in_same_directory_is_rejected(terminal: MistakeTerminal) -> None:
-    assert "another `warrener up`" in terminal.refused("up")
+    assert "another `warrener up`" in terminal.run_expecting_error("up")
 
 
 @pytest.mark.parametrize(
@@ -196,28 +198,30 @@ def test_second_up_in_same_directory_is_rejected(terminal: MistakeTerminal) -> N
 def test_app_that_cannot_be_loaded_reports_reason(
     offline: MistakeTerminal, module: str, text: str, expected: str
 ) -> None:
-    offline.writes(f"{module}.py", text)
-    assert expected in offline.refused("up", "--app", module)
+    offline.write_file(f"{module}.py", text)
+    assert expected in offline.run_expecting_error("up", "--app", module)
 
 
 def test_invalid_settings_are_reported(offline: MistakeTerminal) -> None:
-    assert "did you mean WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOT="3")
-    assert "WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOTS="many")
-    assert "is not a valid listen address" in offline.refused("up", WARRENER_LISTEN="ftp://x")
-    assert "needs a token" in offline.refused("up", WARRENER_LISTEN="http://127.0.0.1:1")
-    assert "warrener admin keys" in offline.refused(
+    assert "did you mean WARRENER_SLOTS" in offline.run_expecting_error("up", WARRENER_SLOT="3")
+    assert "WARRENER_SLOTS" in offline.run_expecting_error("up", WARRENER_SLOTS="many")
+    assert "is not a valid listen address" in offline.run_expecting_error("up", WARRENER_LISTEN="ftp://x")
+    assert "needs a token" in offline.run_expecting_error("up", WARRENER_LISTEN="http://127.0.0.1:1")
+    assert "warrener admin keys" in offline.run_expecting_error(
         "serve", "scheduler", WARRENER_BROKER="amqp://127.0.0.1:1/", WARRENER_KEYS="none"
     )
-    assert "is not a valid RabbitMQ URL" in offline.refused("serve", "env_setup", WARRENER_BROKER="amqp://a:b@h:99999/")
-    assert "WARRENER_BROKER is not set" in offline.refused("serve", "scheduler")
+    assert "is not a valid RabbitMQ URL" in offline.run_expecting_error(
+        "serve", "env_setup", WARRENER_BROKER="amqp://a:b@h:99999/"
+    )
+    assert "WARRENER_BROKER is not set" in offline.run_expecting_error("serve", "scheduler")
 
 
 def test_port_in_use_is_reported(offline: MistakeTerminal) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
-        reported = offline.refused("up", WARRENER_LISTEN=url, WARRENER_TOKEN="t" * 64)
-    assert "the address is already in use" in reported
+        output = offline.run_expecting_error("up", WARRENER_LISTEN=url, WARRENER_TOKEN="t" * 64)
+    assert "the address is already in use" in output
 
 
 def test_unreachable_gateway_is_reported(offline: MistakeTerminal) -> None:
-    assert "is `warrener up` running?" in offline.refused("runs", code=1)
+    assert "is `warrener up` running?" in offline.run_expecting_error("runs", code=1)

@@ -19,7 +19,7 @@ from tests.support.servers.virtual_hosts import get_skip_reason
 from tests.support.waiting import wait_until_sync
 
 ROOT = Path(__file__).parents[2]
-WHY_NOT = get_skip_reason()
+SKIP_REASON = get_skip_reason()
 
 pytestmark = [
     pytest.mark.slow,
@@ -27,7 +27,7 @@ pytestmark = [
     pytest.mark.rabbitmq,
     pytest.mark.postgresql,
     pytest.mark.serf,
-    pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT),
+    pytest.mark.skipif(bool(SKIP_REASON), reason=SKIP_REASON),
 ]
 
 
@@ -53,7 +53,7 @@ def start(directory: Path, *args: str) -> subprocess.Popen[str]:
     )
 
 
-def living(directory: Path) -> list[str]:
+def list_leftover_processes(directory: Path) -> list[str]:
     """Return the IDs of the processes that a campaign in this directory left running."""
     found = []
     for entry in Path("/proc").glob("[0-9]*"):
@@ -78,7 +78,7 @@ def test_short_campaign_has_no_lost_duplicated_stuck_or_unexpected_runs(campaign
     assert wrong == dict.fromkeys(wrong, 0), about
     # `late` is not checked, because a machine that runs tests may be busy with other work.
     assert text["trials"] >= 4, about
-    assert living(shared_dir) == []
+    assert list_leftover_processes(shared_dir) == []
 
 
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
@@ -94,4 +94,4 @@ def test_interrupted_campaign_leaves_no_processes(how: signal.Signals, shared_di
     else:
         process.send_signal(how)
     process.communicate()
-    wait_until_sync(lambda: living(shared_dir), lambda left: not left)
+    wait_until_sync(lambda: list_leftover_processes(shared_dir), lambda left: not left)

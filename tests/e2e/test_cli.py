@@ -463,7 +463,7 @@ def test_help_lists_commands_without_importing_heavy_modules(offline: Terminal) 
     for command in ("up", "serve", "submit", "runs", "status", "logs", "cancel", "rerun", "why", "workers", "validate"):
         assert re.search(rf"\n  {command} ", text), command
     heavy = ["pydantic", "httpx", "sqlalchemy", "yaml", "asyncio"]
-    poll = f"import sys, warrener_services.cli.__main__; print([m for m in {heavy} if m in sys.modules])"
-    loaded = subprocess.run([sys.executable, "-c", poll], capture_output=True, text=True, check=True)
+    script = f"import sys, warrener_services.cli.__main__; print([m for m in {heavy} if m in sys.modules])"
+    loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert loaded.stdout.strip() == "[]"
     assert offline.run("--version").stdout.startswith("warrener ")

@@ -45,7 +45,7 @@ FIRST_PASS_ONLY = ("scheduler.shards-acquired", "scheduler.loaded", "scheduler.r
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
 
 
-def program_of(point: str) -> str:
+def get_service_name(point: str) -> str:
     if point.startswith("worker.direct"):
         return "app"
     return "job_submission" if point.startswith("worker.") else point.partition(".")[0]
@@ -55,7 +55,7 @@ def program_of(point: str) -> str:
 class CrashScenario:
     """Drives one run to a crash point that the generated load reaches rarely or never."""
 
-    place: MultiProcessInstallation
+    installation: MultiProcessInstallation
     client: AsyncClient
     store: Store
     point: str
@@ -63,8 +63,8 @@ class CrashScenario:
     @asynccontextmanager
     async def crashing(self, times: int = 1) -> AsyncIterator[None]:
         """Arm the crash point, run the block, wait for the service to crash, and restart it."""
-        name, fleet = program_of(self.point), self.place.fleet
-        await asyncio.to_thread(arm, self.place, name, f"{self.point}:{times}")
+        name, fleet = get_service_name(self.point), self.installation.fleet
+        await asyncio.to_thread(arm, self.installation, name, f"{self.point}:{times}")
         await wait_until(self.client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
         yield
         await wait_until(lambda: not fleet.is_running(name), timeout_s=CRASH_WITHIN_S)
@@ -74,7 +74,7 @@ class CrashScenario:
     async def submit(self, workflow_kind: str, code: int = 0, **more: Any) -> RunId:
         return RunId((await self.client.submit(getattr(workflows, workflow_kind)(""), {"code": code}, **more)).id)
 
-    async def reaches(self, run: RunId, state: str) -> dict[str, tuple[str, int]]:
+    async def wait_for_state(self, run: RunId, state: str) -> dict[str, tuple[str, int]]:
         """Wait until the run is in this state, and return the state and attempt number of each task."""
         await wait_until(
             lambda: self.store.read(lambda tx: tx.runs.load([run])[run].state == state), timeout_s=END_WITHIN_S
@@ -84,72 +84,74 @@ class CrashScenario:
         }
 
 
-async def a_large_run(scene: CrashScenario) -> None:
-    async with scene.crashing(1 + SEED % 2):
-        run = await scene.submit("large")
-    tasks = await scene.reaches(run, "succeeded")
+async def crash_during_large_run(scenario: CrashScenario) -> None:
+    async with scenario.crashing(1 + SEED % 2):
+        run = await scenario.submit("large")
+    tasks = await scenario.wait_for_state(run, "succeeded")
     assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 11, ("skipped", 0): 4_990}
 
 
-async def a_large_rerun(scene: CrashScenario) -> None:
-    run = await scene.submit("large", code=3)
-    await scene.reaches(run, "failed")
-    async with scene.crashing():
-        await scene.client.rerun(run)
-    tasks = await scene.reaches(run, "succeeded")
+async def crash_during_large_rerun(scenario: CrashScenario) -> None:
+    run = await scenario.submit("large", code=3)
+    await scenario.wait_for_state(run, "failed")
+    async with scenario.crashing():
+        await scenario.client.rerun(run)
+    tasks = await scenario.wait_for_state(run, "succeeded")
     assert tasks.pop("first") == ("succeeded", 2)
     assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 10, ("skipped", 0): 4_990}
 
 
-async def a_rescue(scene: CrashScenario) -> None:
-    failed = await scene.submit("jobs", code=3)
-    await scene.reaches(failed, "failed")
-    async with scene.crashing():
-        run = await scene.submit("jobs", code=3, rescue=await scene.client.get_rescue_file(failed))
-    assert await scene.reaches(run, "failed") == {"first": ("succeeded", 0), "second": ("failed", 1)}
+async def crash_during_rescue(scenario: CrashScenario) -> None:
+    failed = await scenario.submit("jobs", code=3)
+    await scenario.wait_for_state(failed, "failed")
+    async with scenario.crashing():
+        run = await scenario.submit("jobs", code=3, rescue=await scenario.client.get_rescue_file(failed))
+    assert await scenario.wait_for_state(run, "failed") == {"first": ("succeeded", 0), "second": ("failed", 1)}
 
 
-async def an_abort(scene: CrashScenario) -> None:
-    async with scene.crashing(1 + SEED % 2):  # Crash on the halt, or on the cancellation of the child run.
-        run = await scene.submit("halts", code=3)
-    tasks = await scene.reaches(run, "failed")
+async def crash_during_abort(scenario: CrashScenario) -> None:
+    async with scenario.crashing(1 + SEED % 2):  # Crash on the halt, or on the cancellation of the child run.
+        run = await scenario.submit("halts", code=3)
+    tasks = await scenario.wait_for_state(run, "failed")
     assert tasks == {"first": ("failed", 1), "within": ("cancelled", 1), "t1": ("succeeded", 1)}
 
 
-async def a_revision(scene: CrashScenario) -> None:
-    run = await scene.submit("approval")
-    await scene.reaches(run, "running")
-    async with scene.crashing():
+async def crash_during_revision(scenario: CrashScenario) -> None:
+    run = await scenario.submit("approval")
+    await scenario.wait_for_state(run, "running")
+    async with scenario.crashing():
         with pytest.raises(GatewayUnavailableError):
-            await scene.client.add(run, {"tasks": {"more": {"needs": ["first"], "job": {"argv": ["true"]}}}})
-    await wait_until(lambda: scene.client.approve(run, "first"), ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
-    assert await scene.reaches(run, "succeeded") == {"first": ("succeeded", 1), "more": ("succeeded", 1)}
+            await scenario.client.add(run, {"tasks": {"more": {"needs": ["first"], "job": {"argv": ["true"]}}}})
+    await wait_until(
+        lambda: scenario.client.approve(run, "first"), ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S
+    )
+    assert await scenario.wait_for_state(run, "succeeded") == {"first": ("succeeded", 1), "more": ("succeeded", 1)}
 
 
-async def a_continued_job(scene: CrashScenario) -> None:
-    async with scene.crashing():
-        run = await scene.submit("parts")
-    await scene.reaches(run, "succeeded")
-    assert (await scene.client.get_task(run, "first")).tries == 0
+async def crash_during_continued_job(scenario: CrashScenario) -> None:
+    async with scenario.crashing():
+        run = await scenario.submit("parts")
+    await scenario.wait_for_state(run, "succeeded")
+    assert (await scenario.client.get_task(run, "first")).tries == 0
 
 
-SCENES = [
-    ("scheduler.half-written", a_large_run),
-    ("scheduler.command-started", a_large_rerun),
-    ("scheduler.half-reopened", a_large_rerun),
-    ("scheduler.command-forwarded", a_large_rerun),
-    ("scheduler.command-started", a_rescue),
-    ("scheduler.command-forwarded", an_abort),
-    ("gateway.command-stored", a_revision),
-    ("worker.started", a_continued_job),
-    ("worker.executed", a_continued_job),
+SCENARIOS = [
+    ("scheduler.half-written", crash_during_large_run),
+    ("scheduler.command-started", crash_during_large_rerun),
+    ("scheduler.half-reopened", crash_during_large_rerun),
+    ("scheduler.command-forwarded", crash_during_large_rerun),
+    ("scheduler.command-started", crash_during_rescue),
+    ("scheduler.command-forwarded", crash_during_abort),
+    ("gateway.command-stored", crash_during_revision),
+    ("worker.started", crash_during_continued_job),
+    ("worker.executed", crash_during_continued_job),
 ]
-_ONLY_IN_SCENES = {point for point, _ in SCENES if not point.startswith("worker.")}
+_SCENARIO_ONLY_POINTS = {point for point, _ in SCENARIOS if not point.startswith("worker.")}
 # Runs do not reach the alert processor's crash points. tests/integration/test_alert_processor.py covers those.
-POINTS = sorted(name for name in CRASH_POINTS.keys() - _ONLY_IN_SCENES if not name.startswith("gossip."))
+POINTS = sorted(name for name in CRASH_POINTS.keys() - _SCENARIO_ONLY_POINTS if not name.startswith("gossip."))
 
 
-@pytest.mark.parametrize(("point", "story"), sample(SCENES, 1))
+@pytest.mark.parametrize(("point", "story"), sample(SCENARIOS, 1))
 async def test_run_finishes_correctly_despite_crash(point: str, story: Any, testbed: MultiProcessInstallation) -> None:
     async with AsyncClient(testbed.settings.listen_url) as client, open_store(testbed.settings.store_url) as store:
         await wait_until(client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
@@ -161,13 +163,13 @@ async def test_crash_under_load_loses_and_duplicates_nothing(
     point: str, testbed: MultiProcessInstallation, tmp_path: Path
 ) -> None:
     rng = Random(f"{SEED} {point}")
-    name, fleet = program_of(point), testbed.fleet
+    name, fleet = get_service_name(point), testbed.fleet
     times = 1 if point in FIRST_PASS_ONLY else rng.randint(1, 3)
-    about = f"{point}:{times}, TEST_SEED={SEED}, logs in {testbed.logs}"
+    context = f"{point}:{times}, TEST_SEED={SEED}, logs in {testbed.logs}"
     await asyncio.to_thread(arm, testbed, name, f"{point}:{times}")
     async with observe_traffic(testbed, tmp_path, rng, owner=point.replace(".", "-")) as seen:
         load, traffic = LoadGenerator(seen.history.path, rng).generate_complex(), seen.traffic
-        await publish_rubbish(testbed)
+        await publish_malformed_messages(testbed)
         if point == "scheduler.releasing-shards":  # Once the first scheduler leads all shards, start a second.
             # Only a scheduler replies over the broker; the gateway would reply without one.
             await traffic.submit(next(load), "broker")
@@ -176,15 +178,15 @@ async def test_crash_under_load_loses_and_duplicates_nothing(
             sent = 0
             started_s = now_s()
             while sent < RUNS or fleet.is_running(name):
-                assert now_s() - started_s < CRASH_WITHIN_S, f"was never there: {about}"
+                assert now_s() - started_s < CRASH_WITHIN_S, f"was never there: {context}"
                 if sent < 10 * RUNS:
                     tasks.create_task(traffic.submit(next(load)))
                     sent += 1
                 await asyncio.sleep(0.05)
-            assert fleet.returncode(name) == 137, about
+            assert fleet.returncode(name) == 137, context
             await asyncio.to_thread(fleet.restart, name)
         verdict = await seen.wait_for_report(within_s=END_WITHIN_S)
-        assert not verdict.messages, f"{about}\n" + "\n".join(verdict.messages)
+        assert not verdict.messages, f"{context}\n" + "\n".join(verdict.messages)
     if point == "scheduler.releasing-shards":
         await asyncio.to_thread(fleet.stop, "scheduler@2")
 
@@ -196,7 +198,7 @@ def arm(testbed: MultiProcessInstallation, name: str, where: str) -> None:
     testbed.fleet.run(name, command, WARRENER_CRASH_AT=where)
 
 
-async def publish_rubbish(testbed: MultiProcessInstallation) -> None:
+async def publish_malformed_messages(testbed: MultiProcessInstallation) -> None:
     """Send malformed, unsigned messages to the workers and schedulers."""
     broker = open_broker(testbed.settings.broker, name="vandal")
     places = (
@@ -227,7 +229,9 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
         await wait_until(client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
         run = await client.submit({"workflow": "away", "tasks": {"first": task}})
         await history.wait_for_starts(1)
-        holder = "job_submission@2" if await worker_of(client, run.id) == "job-submission-2" else "job_submission"
+        holder = (
+            "job_submission@2" if await wait_for_worker_name(client, run.id) == "job-submission-2" else "job_submission"
+        )
         killed_s = now_s()
         fleet.kill(holder)
         await history.wait_for_starts(2)
@@ -241,7 +245,7 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
     assert 20 < took_s <= 40
 
 
-async def worker_of(client: AsyncClient, run: str) -> str | None:
+async def wait_for_worker_name(client: AsyncClient, run: str) -> str | None:
     """Wait until the task is recorded as running, and return the name of its worker."""
     task = await wait_until(lambda: client.get_task(run, "first"), lambda task: task.state == "running", timeout_s=60)
     return task.worker

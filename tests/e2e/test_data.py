@@ -38,17 +38,17 @@ class ScriptedHttpHandler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        if not self.statuses[self.path] and self.headers["X-Warrener-Signature"] == signed(body):
+        if not self.statuses[self.path] and self.headers["X-Warrener-Signature"] == sign(body):
             self.events.extend(json.loads(body)["events"])
         self.do_GET()
 
 
-def signed(body: bytes) -> str:
+def sign(body: bytes) -> str:
     return f"sha256={hmac.digest(SECRET, body, 'sha256').hex()}"
 
 
 @pytest.fixture(scope="module")
-def outside() -> Iterator[str]:
+def external_server() -> Iterator[str]:
     with ThreadingHTTPServer(("127.0.0.1", 0), ScriptedHttpHandler) as server:
         Thread(target=server.serve_forever).start()
         yield f"127.0.0.1:{server.server_port}"
@@ -62,11 +62,17 @@ def address() -> str:
 
 
 @pytest.fixture(scope="module")
-def terminal(tmp_path_factory: pytest.TempPathFactory, outside: str, address: str) -> Iterator[Terminal]:
+def terminal(tmp_path_factory: pytest.TempPathFactory, external_server: str, address: str) -> Iterator[Terminal]:
     directory, secrets = map(tmp_path_factory.mktemp, ("data", "secrets"))
     (secrets / "s").touch(0o600)
     (secrets / "s").write_bytes(SECRET)
-    settings = {"LISTEN": address, "TOKEN": TOKEN, "SECRETS": secrets, "STAGE_HOSTS": outside, "STAGE_ROOTS": directory}
+    settings = {
+        "LISTEN": address,
+        "TOKEN": TOKEN,
+        "SECRETS": secrets,
+        "STAGE_HOSTS": external_server,
+        "STAGE_ROOTS": directory,
+    }
     terminal = Terminal.create(directory, **{f"WARRENER_{name}": str(value) for name, value in settings.items()})
     for page in ("data", "events"):
         for n, text in enumerate(re.findall(r"```yaml\n(.*?)```", (DOCS / f"{page}.md").read_text(), re.DOTALL)):
@@ -81,7 +87,7 @@ def client(terminal: Terminal, address: str) -> Iterator[Client]:
         yield client
 
 
-def ended(client: Client, **tasks: Any) -> dict[str, Any]:
+def run_tasks(client: Client, **tasks: Any) -> dict[str, Any]:
     run = client.submit({"workflow": "w", "tasks": tasks}).id
     client.get_run(run).wait()
     return {name: client.get_task(run, name) for name in tasks}
@@ -99,36 +105,43 @@ def test_data_and_events_documentation_examples_work(terminal: Terminal, client:
     assert "Version 2 of sst/2026-03-01 is retracted" in terminal.check_output("data", "retract", "sst/2026-03-01")
 
 
-def test_signed_webhook_is_ingested_once_and_delivered_in_order(client: Client, address: str, outside: str) -> None:
+def test_signed_webhook_is_ingested_once_and_delivered_in_order(
+    client: Client, address: str, external_server: str
+) -> None:
     rule = {"map": {"announce": "hooked/{{ event }}"}}
     client.apply_sources({"sources": {"signed": {**rule, "secret": "secret://s"}, "closed": rule}})
     with pytest.raises(InvalidRequestError, match="not public"):
         client.subscribe("out", webhook=address, secret="secret://s")
-    client.subscribe("out", topics=["data"], datasets=["hooked"], webhook=f"http://{outside}/hook", secret="secret://s")
+    client.subscribe(
+        "out", topics=["data"], datasets=["hooked"], webhook=f"http://{external_server}/hook", secret="secret://s"
+    )
     with httpx.Client(
         base_url=f"{address}/api/v1", headers={"Content-Type": "application/json"}, timeout=60
-    ) as stranger:
+    ) as anonymous_client:
         for path, body, of, status in [
             ("hooks/signed", b"1", b"1", 202), ("hooks/signed", b"1", b"1", 202), ("hooks/signed", b"3", b"1", 401),
             ("hooks/closed", b"3", b"3", 401), ("sources/signed/events", b"3", b"3", 401),
             ("hooks/signed", b"2", b"2", 202),
         ]:  # fmt: skip
-            assert stranger.post(path, content=body, headers={"X-Warrener-Signature": signed(of)}).status_code == status
+            assert (
+                anonymous_client.post(path, content=body, headers={"X-Warrener-Signature": sign(of)}).status_code
+                == status
+            )
         wait_until_sync(lambda: len(ScriptedHttpHandler.events) >= 2)
         assert [one["partition"] for one in ScriptedHttpHandler.events] == ["1", "2"]
         headers = {"Authorization": f"Bearer {TOKEN}", "Last-Event-ID": str(ScriptedHttpHandler.events[0]["offset"])}
-        with stranger.stream("GET", "subscriptions/out/stream", headers=headers) as stream:
+        with anonymous_client.stream("GET", "subscriptions/out/stream", headers=headers) as stream:
             assert next(stream.iter_lines()) == f"id: {ScriptedHttpHandler.events[1]['offset']}"
 
 
 def test_sensors_wait_and_reject_forbidden_paths_and_urls(
-    terminal: Terminal, client: Client, outside: str, address: str
+    terminal: Terminal, client: Client, external_server: str, address: str
 ) -> None:
     awaits = [
         {"file": f"{terminal.directory}/in", "done": "_SUCCESS", "every": 1},
-        {"http": f"http://{outside}/ready", "every": 1},
+        {"http": f"http://{external_server}/ready", "every": 1},
     ]
-    tasks = ended(
+    tasks = run_tasks(
         client,
         makes={"job": {"shell": f"cd {terminal.directory}; mkdir in; sleep 1; echo ab > in/f; touch in/_SUCCESS"}},
         waits={"awaits": awaits, "job": {"argv": ["test", "{{ awaited[0].size_bytes }}", "=", "3"]}},
@@ -151,7 +164,7 @@ def test_deferred_job_is_completed_by_callback_with_its_token(client: Client, ad
 
 def test_job_cache_depends_on_input_and_output_files(terminal: Terminal, client: Client, tmp_path: Path) -> None:
     for text, then in (("a", ""), ("a", ""), ("b", "&& echo spoilt > out"), ("b", "")):
-        tasks = ended(
+        tasks = run_tasks(
             client,
             makes={"job": {"shell": f"echo {text} > in"}},
             copies={

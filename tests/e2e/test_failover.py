@@ -49,7 +49,7 @@ async def test_job_runs_once_although_workers_are_killed_frozen_and_disconnected
         assert "another worker named hpc has taken over this worker's jobs" in failover_group.read_log(n)
 
     async with failover_group.make_client() as client:
-        run = await submitted(client, {"job": {"argv": ["sh", "-c", SCRIPT]}})
+        run = await submit_task(client, {"job": {"argv": ["sh", "-c", SCRIPT]}})
         (ran,) = await wait_until(lambda: list(failover_group.remote_dir.glob("runs/*/ran")), timeout_s=60)
 
         killed = await failover_group.wait_for_active_worker()
@@ -69,7 +69,7 @@ async def test_job_runs_once_although_workers_are_killed_frozen_and_disconnected
     assert not failover_group.has_ended(last)
 
 
-async def submitted(client: AsyncClient, task: dict[str, object]) -> AsyncRun:
+async def submit_task(client: AsyncClient, task: dict[str, object]) -> AsyncRun:
     """Submit a run with one task, retrying until the gateway is available."""
     return await wait_until(
         lambda: client.submit({"workflow": "once", "tasks": {"once": task}}), ignore=(UnavailableError,)

@@ -38,14 +38,14 @@ SETTINGS = {
     "WARRENER_SHARD_LEASE": f"{Settings.model_fields['shard_lease'].default.total_seconds():g}s",
 }
 """The fast test settings, but with the default shard lease."""
-THREE = ("scheduler", "scheduler@2", "scheduler@3")
+SCHEDULERS = ("scheduler", "scheduler@2", "scheduler@3")
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
 def testbed(testbed: MultiProcessInstallation) -> MultiProcessInstallation:
-    testbed.fleet.start(*THREE[1:])
+    testbed.fleet.start(*SCHEDULERS[1:])
     return testbed
 
 
@@ -55,21 +55,21 @@ class ShardLeaderObserver:
     def __init__(self, store: Store, history: HistoryLog) -> None:
         self.store, self.history = store, history
 
-    async def spread(self) -> Counter[str | None]:
+    async def count_shards(self) -> Counter[str | None]:
         try:
             rows = await self.store.read(lambda tx: tx.shards.list_all())
         except StoreUnavailableError:  # The tables have not been created yet.
             return Counter()
         return Counter(row.leader for row in rows)
 
-    async def even_over(self, *programs: str, within_s: float) -> float:
+    async def wait_until_balanced(self, *schedulers: str, within_s: float) -> float:
         """Wait until the shards are spread evenly over these schedulers, and return the elapsed seconds."""
-        names, started_s = {program.replace("@", "-") for program in programs}, now_s()
+        names, started_s = {program.replace("@", "-") for program in schedulers}, now_s()
 
         def is_even(spread: Counter[str | None]) -> bool:
             return spread.keys() == names and max(spread.values()) - min(spread.values()) <= 1
 
-        await wait_until(self.spread, is_even, timeout_s=within_s)
+        await wait_until(self.count_shards, is_even, timeout_s=within_s)
         return now_s() - started_s
 
 
@@ -80,39 +80,39 @@ async def under_load(
     """Generate traffic for three schedulers, and check on exit that every accepted run finished correctly, once."""
     rng = Random(f"{SEED} {owner}")
     async with observe_traffic(testbed, directory, rng, owner=owner) as seen:
-        owners = ShardLeaderObserver(seen.store, seen.history)
-        await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
+        leaders = ShardLeaderObserver(seen.store, seen.history)
+        await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
         async with seen.traffic.submit_in_background(
             LoadGenerator(seen.history.path, rng).generate_mixed(), rate=RATE_PER_S
         ):
-            yield owners
+            yield leaders
         verdict = await seen.wait_for_report(within_s=END_WITHIN_S)
         assert not verdict.messages, f"TEST_SEED={SEED}, logs in {testbed.logs}\n" + "\n".join(verdict.messages)
         assert verdict.runs > RATE_PER_S
 
 
 async def test_shards_of_killed_scheduler_move_within_10_s(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
-    async with under_load(testbed, tmp_path, "killed") as owners:
-        await owners.history.wait_for_more_starts(IN_FLIGHT)
+    async with under_load(testbed, tmp_path, "killed") as leaders:
+        await leaders.history.wait_for_more_starts(IN_FLIGHT)
         await asyncio.to_thread(testbed.kill, "scheduler@2")
-        took_s = await owners.even_over("scheduler", "scheduler@3", within_s=MOVED_WITHIN_S)
+        took_s = await leaders.wait_until_balanced("scheduler", "scheduler@3", within_s=MOVED_WITHIN_S)
         print(f"moved within {took_s:.1f} s")  # noqa: T201 - Useful in the test report.
-        await owners.history.wait_for_more_starts(IN_FLIGHT)
+        await leaders.history.wait_for_more_starts(IN_FLIGHT)
         await asyncio.to_thread(testbed.restart, "scheduler@2")
-        await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
+        await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
 
 
 async def test_frozen_scheduler_is_fenced_and_rejoins(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
-    async with under_load(testbed, tmp_path, "frozen") as owners:
-        await owners.history.wait_for_more_starts(IN_FLIGHT)
+    async with under_load(testbed, tmp_path, "frozen") as leaders:
+        await leaders.history.wait_for_more_starts(IN_FLIGHT)
         begins = len(testbed.fleet.read_log("scheduler@3"))
         os.kill(testbed.fleet.pid("scheduler@3"), signal.SIGSTOP)
         try:
-            await owners.even_over("scheduler", "scheduler@2", within_s=MOVED_WITHIN_S)
-            await owners.history.wait_for_more_starts(IN_FLIGHT)
+            await leaders.wait_until_balanced("scheduler", "scheduler@2", within_s=MOVED_WITHIN_S)
+            await leaders.history.wait_for_more_starts(IN_FLIGHT)
         finally:
             os.kill(testbed.fleet.pid("scheduler@3"), signal.SIGCONT)
-        took_s = await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
+        took_s = await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
         text = testbed.fleet.read_log("scheduler@3")[begins:]
         (reported,) = [line for line in text.splitlines() if "reloading state from the database" in line][:1]
         assert "another scheduler has taken over" in reported or "is not available" in reported, reported
@@ -122,14 +122,14 @@ async def test_frozen_scheduler_is_fenced_and_rejoins(testbed: MultiProcessInsta
 async def test_shards_are_rebalanced_when_fourth_scheduler_joins_and_leaves(
     testbed: MultiProcessInstallation, tmp_path: Path
 ) -> None:
-    async with under_load(testbed, tmp_path, "fourth") as owners:
+    async with under_load(testbed, tmp_path, "fourth") as leaders:
         await asyncio.to_thread(testbed.fleet.start, "scheduler@4")
         try:
-            came_s = await owners.even_over(*THREE, "scheduler@4", within_s=JOINED_WITHIN_S)
-            await owners.history.wait_for_more_starts(IN_FLIGHT)
+            came_s = await leaders.wait_until_balanced(*SCHEDULERS, "scheduler@4", within_s=JOINED_WITHIN_S)
+            await leaders.history.wait_for_more_starts(IN_FLIGHT)
         finally:
             await asyncio.to_thread(testbed.fleet.stop, "scheduler@4")
-        left_s = await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
+        left_s = await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
         print(f"joined within {came_s:.1f} s, left within {left_s:.1f} s")  # noqa: T201
 
 
@@ -140,16 +140,16 @@ async def test_each_occurrence_has_one_run_while_two_schedulers_are_killed(
     workflows = [
         {"workflow": f"beat-{n}", "schedule": {"every": "1s", "overlap": "allow"}, "tasks": tasks} for n in range(9)
     ]
-    async with under_load(testbed, tmp_path, "timed") as owners:
-        store = owners.store
+    async with under_load(testbed, tmp_path, "timed") as leaders:
+        store = leaders.store
         names = await deploy_workflows(store, workflows, began := await store.now())
-        for name in THREE[1:]:
-            await owners.history.wait_for_more_starts(IN_FLIGHT)
+        for name in SCHEDULERS[1:]:
+            await leaders.history.wait_for_more_starts(IN_FLIGHT)
             await asyncio.to_thread(testbed.kill, name)
-        await owners.even_over("scheduler", within_s=JOINED_WITHIN_S)
-        for name in THREE[1:]:
+        await leaders.wait_until_balanced("scheduler", within_s=JOINED_WITHIN_S)
+        for name in SCHEDULERS[1:]:
             await asyncio.to_thread(testbed.restart, name)
-        await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
+        await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
         ended = await store.now()
         seconds = [began.replace(microsecond=0) + n * SECOND for n in range(1, (ended - began) // SECOND)]
 

@@ -33,7 +33,7 @@ SETTINGS = {"WARRENER_SLOTS": "8", "WARRENER_LOAD_THROTTLE": "false", "WARRENER_
 ROLLING = (
     "scheduler", "gateway", "scheduler@2", "gossip", "job_submission", "app", "data_staging", "env_setup",
 )  # fmt: skip
-WORKS = {"scheduler": '"scheduling"', "gateway": "", "gossip": ""}
+READY_LOG_TEXT = {"scheduler": '"scheduling"', "gateway": "", "gossip": ""}
 """The log text that shows that a service is ready, or "" if it logs none. Workers log `worker starts`."""
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -47,7 +47,7 @@ def testbed(testbed: MultiProcessInstallation) -> MultiProcessInstallation:
     """
     testbed.fleet.start("scheduler@2", "gossip")
     for name in ROLLING:
-        if description := WORKS.get(name.partition("@")[0], "worker starting"):
+        if description := READY_LOG_TEXT.get(name.partition("@")[0], "worker starting"):
             wait_for_log(testbed, name, description)
     return testbed
 
@@ -64,7 +64,7 @@ async def until(poll: Callable[[], Any], good: Callable[[Any], Any], within_s: f
     return await waiting.wait_until(poll, good, ignore=(UnavailableError, NotFoundError), timeout_s=within_s)
 
 
-async def state_of(client: AsyncClient, run: str, task: str, *states: str) -> TaskDetailView:
+async def wait_for_state(client: AsyncClient, run: str, task: str, *states: str) -> TaskDetailView:
     found: TaskDetailView = await until(lambda: client.get_task(run, task), lambda one: one.state in states)
     return found
 
@@ -73,7 +73,7 @@ async def worker(client: AsyncClient, name: str) -> WorkerView:
     return next(one for one in await client.list_workers() if one.name == name)
 
 
-def sleepers(mark: str) -> list[int]:
+def find_sleep_processes(mark: str) -> list[int]:
     """Return the IDs of the `sleep` processes that have `mark` as an argument."""
     found = []
     for entry in Path("/proc").iterdir():
@@ -105,7 +105,7 @@ async def restart(testbed: MultiProcessInstallation, name: str) -> None:
     assert testbed.fleet.returncode(name) == 0, testbed.fleet.read_log(name)[-2000:]
     log_offset = len(testbed.fleet.read_log(name))
     await asyncio.to_thread(testbed.fleet.restart, name)
-    description = WORKS.get(name.partition("@")[0], "worker starting")
+    description = READY_LOG_TEXT.get(name.partition("@")[0], "worker starting")
     await asyncio.to_thread(wait_for_log, testbed, name, description, log_offset)
     assert log_offset >= before
 
@@ -145,24 +145,24 @@ async def test_on_lost_decides_what_happens_to_tasks_of_killed_worker(
         }
     )
     for task in ("again", "fails", "held"):
-        await state_of(client, run.id, task, "running")
+        await wait_for_state(client, run.id, task, "running")
     await until(_sleeping(mark), bool)
     await asyncio.to_thread(testbed.kill, "job_submission")
     try:
-        fails = await state_of(client, run.id, "fails", "failed")
+        fails = await wait_for_state(client, run.id, "fails", "failed")
         assert fails.cause == "lost"
-        again = await state_of(client, run.id, "again", "ready")
+        again = await wait_for_state(client, run.id, "again", "ready")
         # The first attempt was lost with its worker. Until the worker's death is detected, another attempt may be
         # dispatched to it and time out.
         assert {one.cause for one in again.attempts} == {"lost"}
-        assert not sleepers(mark), "its runner ended it before it was placed anew"
-        held = await state_of(client, run.id, "held", "unreachable")
+        assert not find_sleep_processes(mark), "its runner ended it before it was placed anew"
+        held = await wait_for_state(client, run.id, "held", "unreachable")
         assert "held" in (held.message or "")
         go.touch()
     finally:
         await asyncio.to_thread(testbed.restart, "job_submission")
-    assert (await state_of(client, run.id, "held", "succeeded")).attempt == 1
-    await state_of(client, run.id, "again", "running")
+    assert (await wait_for_state(client, run.id, "held", "succeeded")).attempt == 1
+    await wait_for_state(client, run.id, "again", "running")
     assert (await client.get_task(run.id, "fails")).state == "failed"
     await client.cancel(run.id)
     await until(_sleeping(mark), lambda left: not left)
@@ -180,14 +180,14 @@ async def test_job_lost_with_its_host_restarts_without_using_retry(
     for pid in (runner, command):
         os.kill(pid, signal.SIGKILL)
     await asyncio.to_thread(testbed.restart, "job_submission")
-    job_view = await state_of(client, run.id, "job", "succeeded")
+    job_view = await wait_for_state(client, run.id, "job", "succeeded")
     assert (job_view.attempt, job_view.tries, job_view.output) == (2, 0, 2)
     assert [one.cause for one in job_view.attempts][:1] == ["lost"]
 
 
 def _sleeping(mark: str) -> Callable[[], Any]:
     async def poll() -> list[int]:
-        return sleepers(mark)
+        return find_sleep_processes(mark)
 
     return poll
 
@@ -198,7 +198,7 @@ async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
     mark, tries = f"12{os.getpid()}.5", tmp_path / "tries"
     script = f'echo "$WARRENER_ATTEMPT" >> {tries}; [ "$WARRENER_ATTEMPT" != 1 ] || exec sleep {mark}'
     run = await client.submit({"workflow": "frozen", "tasks": {"job": {"job": {"shell": script}, "lease": "8s"}}})
-    running = await state_of(client, run.id, "job", "running")
+    running = await wait_for_state(client, run.id, "job", "running")
     assert running.worker == "job-submission"
     await until(_sleeping(mark), bool)
     frozen = testbed.fleet.pid("job_submission")
@@ -206,7 +206,7 @@ async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
     try:
         await until(_sleeping(mark), lambda left: not left, within_s=30)
         await asyncio.to_thread(testbed.fleet.start, "job_submission@2")
-        done = await state_of(client, run.id, "job", "succeeded")
+        done = await wait_for_state(client, run.id, "job", "succeeded")
     finally:
         os.kill(frozen, signal.SIGCONT)
         if testbed.fleet.was_started("job_submission@2"):
@@ -227,7 +227,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     go = tmp_path / "go"
     tasks = {"job": {"job": {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done"}}}
     first = await client.submit({"workflow": "first", "tasks": tasks})
-    await state_of(client, first.id, "job", "running")
+    await wait_for_state(client, first.id, "job", "running")
     reported = await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submision")
     assert (reported.returncode, "did you mean 'job-submission'?" in reported.stderr) == (2, True)
     await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--reason", "new disk")
@@ -237,20 +237,20 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     assert draining.note.endswith(": new disk")
     waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--wait"))
     second = await client.submit({"workflow": "second", "tasks": tasks})
-    await state_of(client, second.id, "job", "ready")
+    await wait_for_state(client, second.id, "job", "ready")
     why = await client.explain_run(second.id)
     assert (
         "no worker for kind job is accepting tasks (job-submission is draining: drained by" in why.tasks[0].explanation
     )
     go.touch()
-    await state_of(client, first.id, "job", "succeeded")
+    await wait_for_state(client, first.id, "job", "succeeded")
     assert (await waiting).returncode == 0
     for name in ("job_submission", "scheduler", "scheduler@2"):
         await restart(testbed, name)
     await until(lambda: worker(client, "job-submission"), lambda one: one.state == "drained" and one.limit == 0)
     assert (await client.get_task(second.id, "job")).state == "ready"
     await asyncio.to_thread(warrener, testbed, "workers", "undrain", "job-submission")
-    await state_of(client, second.id, "job", "succeeded")
+    await wait_for_state(client, second.id, "job", "succeeded")
 
 
 async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
@@ -258,28 +258,33 @@ async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
 ) -> None:
     call = {"call": {"function": "load.die", "once": True}, "retry": 5}
     run = await client.submit({"workflow": "poison", "tasks": {"die": call}})
-    deaths = 0
+    crashes = 0
 
     async def poll() -> TaskDetailView:
-        nonlocal deaths
+        nonlocal crashes
         if not testbed.fleet.is_running("app"):
-            deaths += 1
+            crashes += 1
             await asyncio.to_thread(testbed.restart, "app")
         return await client.get_task(run.id, "die")
 
     task = await until(poll, lambda one: one.state == "failed")
-    assert (task.cause, task.tries, deaths) == ("poison", 0, 3)
+    assert (task.cause, task.tries, crashes) == ("poison", 0, 3)
     assert "workers crashed 3 times while running this task (app)" in task.message
     fine = await client.submit({"workflow": "fine", "tasks": {"f": {"job": {"argv": ["true"]}}}})
-    await state_of(client, fine.id, "f", "succeeded")
+    await wait_for_state(client, fine.id, "f", "succeeded")
 
 
 async def test_worker_on_host_without_free_memory_withholds_slots_and_reports_it(
     testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
-    name, thirsty = "job_submission@3", {"WARRENER_FREE_MEMORY_LOW": "1", "WARRENER_FREE_MEMORY_CRITICAL": "0.999"}
+    name, low_memory_settings = (
+        "job_submission@3",
+        {"WARRENER_FREE_MEMORY_LOW": "1", "WARRENER_FREE_MEMORY_CRITICAL": "0.999"},
+    )
     command = [sys.executable, "-m", "warrener_services.job_submission"]
-    await asyncio.to_thread(lambda: testbed.fleet.run(name, command, WARRENER_LOAD_THROTTLE="true", **thirsty))
+    await asyncio.to_thread(
+        lambda: testbed.fleet.run(name, command, WARRENER_LOAD_THROTTLE="true", **low_memory_settings)
+    )
     try:
         found = await until(
             client.list_workers, lambda all_: any(one.name == "job-submission-3" and one.withheld for one in all_)

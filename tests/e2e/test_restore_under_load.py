@@ -33,7 +33,7 @@ def fleet(request: pytest.FixtureRequest) -> Iterator[LocalInstallation]:
             yield fleet
 
 
-def types(fleet: LocalInstallation, *args: str) -> None:
+def run_cli(fleet: LocalInstallation, *args: str) -> None:
     done = subprocess.run(
         [str(Path(sys.executable).with_name("warrener")), *args],
         env=os.environ | fleet.settings, capture_output=True, text=True, timeout=90, check=False,
@@ -42,37 +42,37 @@ def types(fleet: LocalInstallation, *args: str) -> None:
 
 
 def test_runs_in_backup_finish_without_overlapping_attempts(fleet: LocalInstallation) -> None:
-    ledger = fleet.directory / "ledger"
-    ledger.touch()
-    workflow = {"workflow": "w", "tasks": {"a": {"job": {"shell": JOB.format(ledger)}}}}
-    programs = ("scheduler", "gateway")
-    fleet.start(*programs, "job_submission")
+    job_log = fleet.directory / "ledger"
+    job_log.touch()
+    workflow = {"workflow": "w", "tasks": {"a": {"job": {"shell": JOB.format(job_log)}}}}
+    services = ("scheduler", "gateway")
+    fleet.start(*services, "job_submission")
     fleet.wait_until("gateway", lambda: '"listening"' in fleet.read_log("gateway"))
     with Client(f"unix:{fleet.state}/gateway.sock") as client:
         known = {client.submit(workflow, key=f"known-{n}").id for n in range(KNOWN)}
-        wait_until_sync(lambda: "ends" in ledger.read_text(), timeout_s=90)
-        types(fleet, "admin", "backup", str(fleet.directory / "backup"))
+        wait_until_sync(lambda: "ends" in job_log.read_text(), timeout_s=90)
+        run_cli(fleet, "admin", "backup", str(fleet.directory / "backup"))
         unknown = {client.submit(workflow, key=f"unknown-{n}", priority=9).id for n in range(UNKNOWN)}
-        wait_until_sync(lambda: any(run in ledger.read_text() for run in unknown), timeout_s=90)
-        for name in programs:
+        wait_until_sync(lambda: any(run in job_log.read_text() for run in unknown), timeout_s=90)
+        for name in services:
             fleet.stop(name)
-        types(fleet, "admin", "restore", str(fleet.directory / "backup"))
-        for name in programs:
+        run_cli(fleet, "admin", "restore", str(fleet.directory / "backup"))
+        for name in services:
             fleet.restart(name)
         fleet.wait_until("gateway", lambda: fleet.read_log("gateway").count('"listening"') == 2)
         wait_until_sync(lambda: {run.state for run in client.list_runs().runs} == {"succeeded"}, timeout_s=90)
         assert {run.id for run in client.list_runs().runs} == known
-    assert overlapping(ledger) == []
+    assert find_overlapping_attempts(job_log) == []
 
 
-def overlapping(ledger: Path) -> list[str]:
+def find_overlapping_attempts(job_log: Path) -> list[str]:
     """Return the log lines of attempts that finished twice, or after a later attempt of the same run.
 
     An attempt that was stopped never logs its end.
     """
     wrong: list[str] = []
     ended: dict[str, list[str]] = defaultdict(list)
-    for line in ledger.read_text().splitlines():
+    for line in job_log.read_text().splitlines():
         run, attempt, what = line.split()
         if what == "ends":
             ended[run].append(attempt)

@@ -21,7 +21,7 @@ from uv import find_uv_bin
 from benchmarks import checkout as commit
 
 ROOT = Path(__file__).parents[2]
-PLACES = [
+SCANNED_PATHS = [
     ".ci",
     "benchmarks",
     "docker-compose.yml",
@@ -109,14 +109,14 @@ def test_exported_commit_uses_same_package_index(tmp_path: Path, monkeypatch: py
     for name in ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_NO_INDEX"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("PIP_INDEX_URL", "http://mirror.example/simple")
-    laid_out = commit.export_commit("HEAD", tmp_path / "earlier")
-    assert (laid_out / "scripts/index").read_text() == "http://mirror.example/simple\n"
+    exported = commit.export_commit("HEAD", tmp_path / "earlier")
+    assert (exported / "scripts/index").read_text() == "http://mirror.example/simple\n"
 
 
 def test_no_script_image_or_document_hard_codes_package_server() -> None:
     """Every script must use the pip and apt configuration of the system."""
     server = re.compile(r"pypi\.org|pythonhosted\.org|\w\.(debian|ubuntu)\.(org|com|net)|//[^/\s]*/simple\b")
-    files = [path for place in PLACES for path in [ROOT / place, *(ROOT / place).rglob("*")] if path.is_file()]
+    files = [path for place in SCANNED_PATHS for path in [ROOT / place, *(ROOT / place).rglob("*")] if path.is_file()]
     assert [path for path in files if server.search(path.read_text(errors="replace"))] == []
 
 

@@ -64,7 +64,7 @@ tasks:
     job: {argv: [touch, new], inputs: [data/words], outputs: [new, nothing]}
 """
 
-LEFT = {
+EXPECTED_FILES = {
     "data": 0o755, "data/words": (0o644, "b\nc\na\n"),
     "done": 0o750, "done/deep": 0o750, "done/deep/sorted": (0o640, "a\nb\nc\nd\n"), "done/latest": "deep/sorted",
     "done/empty": 0o750, "done/count": (0o640, "3\n"),
@@ -72,7 +72,7 @@ LEFT = {
 }  # fmt: skip
 
 
-def files_of_run(directory: Path) -> dict[str, object]:
+def describe_run_files(directory: Path) -> dict[str, object]:
     """Return the contents of a run directory: directory modes, file modes and texts, and symlink targets."""
     found: dict[str, object] = {}
     for path in directory.rglob("*"):
@@ -82,11 +82,11 @@ def files_of_run(directory: Path) -> dict[str, object]:
     return found
 
 
-PLACES = {
+TARGET_SETTINGS = {
     "slurm": lambda folder: {"WARRENER_BATCH_SYSTEM": "slurm"},
     "ssh": lambda folder: {"WARRENER_TARGET_URL": f"ssh://127.0.0.1:{get_shared_sshd().port}{folder}/there"},
     "here": lambda folder: {},
-    "slurm by ssh": lambda folder: PLACES["slurm"](folder) | PLACES["ssh"](folder),
+    "slurm by ssh": lambda folder: TARGET_SETTINGS["slurm"](folder) | TARGET_SETTINGS["ssh"](folder),
 }
 """The settings that choose where jobs run."""
 
@@ -101,7 +101,7 @@ def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, sl
     python.chmod(0o755)
     terminal.environment.update(cluster, WARRENER_SSH=str(sshd.client))
     terminal.environment.update(
-        PLACES[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_TARGET_PYTHON=str(python)
+        TARGET_SETTINGS[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_TARGET_PYTHON=str(python)
     )
     (tmp_path / "count.yaml").write_text(COUNT)
     return terminal
@@ -126,7 +126,7 @@ def test_remote_jobs_survive_their_worker(terminal: Terminal) -> None:
     assert not count.exists()
 
 
-@pytest.mark.parametrize("terminal", PLACES, indirect=True)
+@pytest.mark.parametrize("terminal", TARGET_SETTINGS, indirect=True)
 def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal: Terminal) -> None:
     (terminal.directory / "files.yaml").write_text(FILES)
     (terminal.directory / "words").write_text("b\nc\na\n")
@@ -138,7 +138,7 @@ def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal
         assert (terminal.directory / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
         assert "succeeded" in terminal.check_output("status", run, "--watch")
         assert "its output nothing does not exist" in terminal.check_output("status", f"{run}/forgets")
-    assert files_of_run(terminal.directory / "state/site/runs" / run) == LEFT
+    assert describe_run_files(terminal.directory / "state/site/runs" / run) == EXPECTED_FILES
 
 
 @pytest.mark.rabbitmq
@@ -163,7 +163,7 @@ def test_workflow_gives_same_result_across_sites_without_shared_directory(
         with Client(f"unix:{fleet.state}/gateway.sock") as client:
             run = client.submit(Workflow.from_yaml(text))
             run.result(timeout=90)
-        assert files_of_run(fleet.state / "site/runs" / run.id) == LEFT
+        assert describe_run_files(fleet.state / "site/runs" / run.id) == EXPECTED_FILES
         assert all(any((tmp_path / site / "inputs").iterdir()) for site in ("west", "login"))
 
 

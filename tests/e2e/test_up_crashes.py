@@ -107,13 +107,13 @@ def test_function_that_crashes_up_three_times_is_poison_and_other_tasks_succeed(
         seen[:] = [run.status()]
         return seen[0].finished_at is not None
 
-    deaths = 0
+    crashes = 0
     while True:
         with testbed.up() as process:
             if testbed.until(process, is_over):
                 break
-        deaths += 1
-        assert deaths <= 3, testbed.screen
+        crashes += 1
+        assert crashes <= 3, testbed.screen
     assert "did not shut down cleanly" in testbed.screen
     assert "/dies" in testbed.screen
     ends = {task.name: (str(task.state), task.cause) for task in seen[0].tasks}

@@ -36,7 +36,7 @@ QUICK = AgentTimeouts(
 )
 
 
-def plan(
+def make_config(
     directory: Path, host: str = "hare", *, key: bytes = KEY, seeds: tuple[str, ...] = (), port: int = 0
 ) -> SerfAgentConfig:
     return SerfAgentConfig(
@@ -44,38 +44,38 @@ def plan(
     )
 
 
-def where(agent: SerfAgentSupervisor) -> str:
+def get_address(agent: SerfAgentSupervisor) -> str:
     return str(agent.config.bind)
 
 
 @asynccontextmanager
-async def gossip_at(url: str) -> AsyncIterator[Membership]:
-    gossip = open_membership(url)
+async def connect_membership(url: str) -> AsyncIterator[Membership]:
+    membership = open_membership(url)
     try:
-        yield gossip
+        yield membership
     finally:
-        await gossip.close()
+        await membership.close()
 
 
-async def until_seen(gossip: Membership, name: str, status: MemberStatus, *, within_s: float = 20.0) -> None:
+async def wait_for_status(membership: Membership, name: str, status: MemberStatus, *, within_s: float = 20.0) -> None:
     def seen(members: Iterable[Member]) -> bool:
         return any(member.name == name and member.status is status for member in members)
 
-    await wait_until(gossip.list_members, seen, ignore=MembershipUnavailableError, timeout_s=within_s)
+    await wait_until(membership.list_members, seen, ignore=MembershipUnavailableError, timeout_s=within_s)
 
 
-async def living(gossip: Membership) -> set[str]:
+async def list_alive_members(membership: Membership) -> set[str]:
     try:
-        return {member.name for member in await gossip.list_members() if member.status is MemberStatus.ALIVE}
+        return {member.name for member in await membership.list_members() if member.status is MemberStatus.ALIVE}
     except MembershipUnavailableError:
         return set()
 
 
-def process_of(agent: SerfAgentSupervisor) -> int:
+def get_agent_pid(agent: SerfAgentSupervisor) -> int:
     return int((agent.directory.path / "pid").read_text())
 
 
-def runs(pid: int) -> bool:
+def is_running(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[0] != "Z"
     except FileNotFoundError:
@@ -84,18 +84,20 @@ def runs(pid: int) -> bool:
 
 async def test_two_agents_join_and_one_leaves_gracefully(tmp_path):
     async with AsyncExitStack() as stack:
-        first = await stack.enter_async_context(run_agent(plan(tmp_path / "1", "hare"), timeouts=QUICK))
-        gossip = await stack.enter_async_context(gossip_at(first.url))
-        async with run_agent(plan(tmp_path / "2", "Do.e", seeds=(where(first),)), timeouts=QUICK) as second:
+        first = await stack.enter_async_context(run_agent(make_config(tmp_path / "1", "hare"), timeouts=QUICK))
+        membership = await stack.enter_async_context(connect_membership(first.url))
+        async with run_agent(
+            make_config(tmp_path / "2", "Do.e", seeds=(get_address(first),)), timeouts=QUICK
+        ) as second:
             assert second.name.startswith("Do-e-")
-            await until_seen(gossip, second.name, MemberStatus.ALIVE)
-            assert await gossip.get_local_name() == first.name
-        await until_seen(gossip, second.name, MemberStatus.LEFT)
-        assert not runs(process_of(second))
+            await wait_for_status(membership, second.name, MemberStatus.ALIVE)
+            assert await membership.get_local_name() == first.name
+        await wait_for_status(membership, second.name, MemberStatus.LEFT)
+        assert not is_running(get_agent_pid(second))
 
 
 async def test_agent_files_are_private_and_config_has_no_event_handlers(tmp_path):
-    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent:
+    async with run_agent(make_config(tmp_path / "agent"), timeouts=QUICK) as agent:
         directory = agent.directory.path
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
         for name in ("agent.json", "url", "name"):
@@ -106,36 +108,42 @@ async def test_agent_files_are_private_and_config_has_no_event_handlers(tmp_path
         assert reported["event_handlers"] == []
         assert reported["rejoin_after_leave"]
         assert reported["leave_on_terminate"]
-        command = Path(f"/proc/{process_of(agent)}/cmdline").read_bytes()
+        command = Path(f"/proc/{get_agent_pid(agent)}/cmdline").read_bytes()
         assert reported["rpc_auth"].encode() not in command
         assert reported["encrypt_key"].encode() not in command
 
 
 async def test_dead_agent_is_restarted_with_same_member_name(tmp_path):
-    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent, gossip_at(agent.url) as gossip:
-        before, name = process_of(agent), agent.name
+    async with (
+        run_agent(make_config(tmp_path / "agent"), timeouts=QUICK) as agent,
+        connect_membership(agent.url) as membership,
+    ):
+        before, name = get_agent_pid(agent), agent.name
         os.kill(before, signal.SIGKILL)
-        await wait_until(lambda: process_of(agent) != before)
-        await until_seen(gossip, name, MemberStatus.ALIVE)
-        assert await gossip.get_local_name() == name
+        await wait_until(lambda: get_agent_pid(agent) != before)
+        await wait_for_status(membership, name, MemberStatus.ALIVE)
+        assert await membership.get_local_name() == name
 
 
 async def test_unresponsive_agent_is_restarted(tmp_path):
-    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent, gossip_at(agent.url) as gossip:
-        frozen = process_of(agent)
+    async with (
+        run_agent(make_config(tmp_path / "agent"), timeouts=QUICK) as agent,
+        connect_membership(agent.url) as membership,
+    ):
+        frozen = get_agent_pid(agent)
         os.kill(frozen, signal.SIGSTOP)
-        await wait_until(lambda: process_of(agent) != frozen)
-        await until_seen(gossip, agent.name, MemberStatus.ALIVE)
-        assert not runs(frozen)
+        await wait_until(lambda: get_agent_pid(agent) != frozen)
+        await wait_for_status(membership, agent.name, MemberStatus.ALIVE)
+        assert not is_running(frozen)
 
 
 async def test_unreachable_seed_is_logged_once_and_joined_later(tmp_path):
-    seed = plan(tmp_path / "seed", "late")
+    seed = make_config(tmp_path / "seed", "late")
     with capture_logs() as logs:
-        async with run_agent(plan(tmp_path / "1", seeds=(str(seed.bind),)), timeouts=QUICK) as agent:
+        async with run_agent(make_config(tmp_path / "1", seeds=(str(seed.bind),)), timeouts=QUICK) as agent:
             await wait_until(lambda: f"the seed {seed.bind} does not respond (connection refused)" in str(logs))
-            async with run_agent(seed, timeouts=QUICK) as late, gossip_at(agent.url) as gossip:
-                await until_seen(gossip, late.name, MemberStatus.ALIVE)
+            async with run_agent(seed, timeouts=QUICK) as late, connect_membership(agent.url) as membership:
+                await wait_for_status(membership, late.name, MemberStatus.ALIVE)
     text = [line for line in logs if line.get("problem") == "seed"]
     assert len(text) == 1, "said once, not at every try"
 
@@ -143,8 +151,8 @@ async def test_unreachable_seed_is_logged_once_and_joined_later(tmp_path):
 async def test_key_mismatch_is_logged_on_both_sides(tmp_path):
     with capture_logs() as logs:
         async with (
-            run_agent(plan(tmp_path / "1"), timeouts=QUICK) as agent,
-            run_agent(plan(tmp_path / "2", key=OTHER_KEY, seeds=(where(agent),)), timeouts=QUICK),
+            run_agent(make_config(tmp_path / "1"), timeouts=QUICK) as agent,
+            run_agent(make_config(tmp_path / "2", key=OTHER_KEY, seeds=(get_address(agent),)), timeouts=QUICK),
         ):
             for problem in ("key", "foreign-agent"):
                 await wait_until(lambda problem=problem: any(line.get("problem") == problem for line in logs))
@@ -153,7 +161,7 @@ async def test_key_mismatch_is_logged_on_both_sides(tmp_path):
 
 
 async def test_port_in_use_is_logged_and_bound_once_free(tmp_path):
-    wanted = plan(tmp_path / "agent")
+    wanted = make_config(tmp_path / "agent")
     with socket.socket() as holder, capture_logs() as logs:
         holder.bind((wanted.bind.host, wanted.bind.port))
         holder.listen()
@@ -171,18 +179,22 @@ async def run_until_ready(wanted: SerfAgentConfig) -> None:
 
 
 async def test_name_conflict_makes_members_choose_new_names(tmp_path):
-    first, second = plan(tmp_path / "1"), plan(tmp_path / "2")
+    first, second = make_config(tmp_path / "1"), make_config(tmp_path / "2")
     for one in (first, second):
         one.directory.mkdir()
         (one.directory / "name").write_text("hare-000000\n")
     with capture_logs() as logs:
         async with AsyncExitStack() as stack:
             one = await stack.enter_async_context(run_agent(first, timeouts=QUICK))
-            seeded = SerfAgentConfig(second.bind, "hare", second.directory, KEY, (where(one),), profile="local")
+            seeded = SerfAgentConfig(second.bind, "hare", second.directory, KEY, (get_address(one),), profile="local")
             two = await stack.enter_async_context(run_agent(seeded, timeouts=QUICK))
-            gossip = await stack.enter_async_context(gossip_at(two.url))
+            membership = await stack.enter_async_context(connect_membership(two.url))
             # Both agents choose new names, but not at the same time.
-            await wait_until(lambda: living(gossip), lambda names: len({one.name, two.name} & names) == 2, timeout_s=60)
+            await wait_until(
+                lambda: list_alive_members(membership),
+                lambda names: len({one.name, two.name} & names) == 2,
+                timeout_s=60,
+            )
     assert "has the same name as this one, perhaps" in str(logs)
 
 
@@ -208,15 +220,15 @@ async def test_agent_dies_with_its_parent_process(tmp_path):
             while "ready" not in (line := await asyncio.to_thread(program.stdout.readline)):
                 assert line, "the program ended"
             pid = int((tmp_path / "agent/pid").read_text())
-            assert runs(pid)
+            assert is_running(pid)
         finally:
             program.kill()
-    await wait_until(lambda: not runs(pid))
+    await wait_until(lambda: not is_running(pid))
 
 
 async def test_leftover_agent_is_killed_on_next_start(tmp_path, monkeypatch):
     monkeypatch.setattr("warrener.membership.serf.agent._build_pdeathsig_prefix", list)
-    there = plan(tmp_path / "agent")
+    there = make_config(tmp_path / "agent")
     there.directory.mkdir()
     config = there.directory / "agent.json"
     config.write_text(
@@ -235,9 +247,9 @@ async def test_leftover_agent_is_killed_on_next_start(tmp_path, monkeypatch):
 
 
 async def test_second_agent_in_same_directory_is_rejected(tmp_path):
-    async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK):
+    async with run_agent(make_config(tmp_path / "agent"), timeouts=QUICK):
         with pytest.raises(InvalidSettingsError, match="WARRENER_GOSSIP=agent://"):
-            async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK):
+            async with run_agent(make_config(tmp_path / "agent"), timeouts=QUICK):
                 pass
 
 
@@ -247,12 +259,12 @@ async def test_agent_is_started_from_settings(tmp_path):
     async with run_configured_agent(reported) as settings:
         assert settings.gossip == f"agent://{tmp_path}/agent"
         assert settings.stop_timeout < reported.stop_timeout
-        async with gossip_at(settings.gossip) as gossip:
-            assert str(await gossip.get_local_name()).startswith("doe-")
-            assert await gossip.get_local_tags() == {"site": "local"}
-    async with gossip_at(settings.gossip) as gossip:
+        async with connect_membership(settings.gossip) as membership:
+            assert str(await membership.get_local_name()).startswith("doe-")
+            assert await membership.get_local_tags() == {"site": "local"}
+    async with connect_membership(settings.gossip) as membership:
         with pytest.raises(MembershipUnavailableError, match="there is no Serf agent in"):
-            await gossip.get_local_name()
+            await membership.get_local_name()
     async with run_configured_agent(Settings(state=tmp_path)) as settings:
         assert settings.gossip == "static://"
 
@@ -280,7 +292,7 @@ async def test_invalid_settings_are_reported(tmp_path, wrong, part):
 async def test_missing_serf_binary_is_reported(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(InvalidSettingsError, match="apt-get install serf"):
-        async with run_agent(plan(tmp_path / "agent")):
+        async with run_agent(make_config(tmp_path / "agent")):
             pass
 
 

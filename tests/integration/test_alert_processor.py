@@ -83,10 +83,10 @@ class AlertingTestbed:
             lease_s=lease_s,
         )
 
-    def working(self, *processors: AlertProcessor) -> AbstractAsyncContextManager[None]:
+    def run_processors(self, *processors: AlertProcessor) -> AbstractAsyncContextManager[None]:
         return run_in_background(*(processor.run() for processor in processors))
 
-    async def raised(self, *alerts: Alert) -> None:
+    async def raise_alerts(self, *alerts: Alert) -> None:
         """Write alerts to the database, as a scheduler does."""
         store = self.stores[0] if self.stores else self.store()
         await store.migrate(shards=4)
@@ -96,10 +96,10 @@ class AlertingTestbed:
         return await self.stores[0].read(lambda tx: tx.alerts.list(AlertFilter(limit=1000)))
 
     async def wait_for_notification(self, condition: Callable[[NotificationRow], bool]) -> NotificationRow:
-        far = datetime(2100, 1, 1, tzinfo=UTC)
+        far_future = datetime(2100, 1, 1, tzinfo=UTC)
 
         async def poll() -> NotificationRow | None:
-            notifications = await self.stores[0].read(lambda tx: tx.notifications.list_due(far, 100))
+            notifications = await self.stores[0].read(lambda tx: tx.notifications.list_due(far_future, 100))
             return next(filter(condition, notifications), None)
 
         return await wait_until(poll)
@@ -138,7 +138,7 @@ async def testbed(
 
 async def test_host_failure_is_emailed_within_seconds(testbed: AlertingTestbed, server: MailServer) -> None:
     processor = testbed.make_processor()
-    async with testbed.working(processor):
+    async with testbed.run_processors(processor):
         begun = asyncio.get_running_loop().time()
         processor.on_member_changes(
             [
@@ -165,8 +165,8 @@ async def test_host_failure_is_emailed_within_seconds(testbed: AlertingTestbed, 
 
 
 async def test_alerts_from_database_and_broker_are_both_emailed(testbed: AlertingTestbed, server: MailServer) -> None:
-    await testbed.raised(failed(1))
-    async with testbed.working(testbed.make_processor()):
+    await testbed.raise_alerts(failed(1))
+    async with testbed.run_processors(testbed.make_processor()):
         await server.wait_for_mails(1)
         for _ in range(2):  # Simulate a duplicate delivery.
             await testbed.broker.publish(build_alert_message(DEAD, NOW, message_id="m1"))
@@ -182,7 +182,7 @@ async def test_alert_with_out_of_range_time_is_dropped_and_next_is_sent(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
     await testbed.broker.declare([ALERTS_QUEUE])
-    async with testbed.working(testbed.make_processor()):
+    async with testbed.run_processors(testbed.make_processor()):
         reported = build_alert_message(failed(1), NOW, message_id="m1")
         for moment in ("9999-12-31T23:59:59-14:00", "0001-01-01T00:00:00+23:59"):
             body = json.dumps({**json.loads(reported.body), "at": moment}).encode()
@@ -199,8 +199,8 @@ async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: Alerti
         subjects = [mail["Subject"].split() for mail in server.mails]
         return sum(int(args[1].replace(",", "")) for args in subjects if args[2:4] == ["tasks", "failed"])
 
-    await testbed.raised(*(failed(n) for n in range(10_000)))
-    async with testbed.working(testbed.make_processor()):
+    await testbed.raise_alerts(*(failed(n) for n in range(10_000)))
+    async with testbed.run_processors(testbed.make_processor()):
         await server.wait_until(lambda: reported() == 10_000)
 
     # Normally two, but three if the machine is so slow that processing takes longer than the 2 s window.
@@ -214,10 +214,10 @@ async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: Alerti
 
 
 async def test_resolutions_within_window_share_one_email(testbed: AlertingTestbed, server: MailServer) -> None:
-    await testbed.raised(failed(1))
-    async with testbed.working(testbed.make_processor()):
+    await testbed.raise_alerts(failed(1))
+    async with testbed.run_processors(testbed.make_processor()):
         await server.wait_for_mails(1)
-        await testbed.raised(failed(2), failed(2, resolved=True), failed(1, resolved=True))
+        await testbed.raise_alerts(failed(2), failed(2, resolved=True), failed(1, resolved=True))
         mail = (await server.wait_for_mails(2))[1]
 
     assert mail["Subject"] == "[warrener] 1 task failed (2 retried)"
@@ -228,11 +228,11 @@ async def test_resolutions_within_window_share_one_email(testbed: AlertingTestbe
 async def test_incident_is_emailed_once_when_opened_and_once_when_resolved(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
-    await testbed.raised(DEAD, DEAD)
-    async with testbed.working(testbed.make_processor()):
+    await testbed.raise_alerts(DEAD, DEAD)
+    async with testbed.run_processors(testbed.make_processor()):
         await server.wait_for_mails(1)
-        await testbed.raised(DEAD)
-        await testbed.raised(BACK, BACK)
+        await testbed.raise_alerts(DEAD)
+        await testbed.raise_alerts(BACK, BACK)
         first, second = await server.wait_for_mails(2)
 
     assert first["Subject"] == "[warrener] Host failed: host-1, site lab"
@@ -247,10 +247,10 @@ async def test_newline_in_name_neither_injects_header_nor_loses_alert(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
     name = "plot\r\nBcc: eve@example.org\r\n\r\n<script>alert(1)</script>\x1b[31m"
-    await testbed.raised(
+    await testbed.raise_alerts(
         Alert(AlertKind.TASK_FAILED, name, f"{name} failed", owner=name, cause=name, excerpt=name * 900)
     )
-    async with testbed.working(testbed.make_processor()):
+    async with testbed.run_processors(testbed.make_processor()):
         (mail,) = await server.wait_for_mails(1)
 
     assert mail["Bcc"] is None
@@ -270,8 +270,8 @@ async def test_server_with_wrong_certificate_is_skipped_for_next_server(
 ) -> None:
     async with run_mail_server(tls=authority.make_server_context("elsewhere.example")) as wrong:
         urls = (f"smtp://127.0.0.1:{wrong.port}", *testbed.settings.mail_servers)
-        await testbed.raised(DEAD)
-        async with testbed.working(testbed.make_processor(mail_servers=urls)):
+        await testbed.raise_alerts(DEAD)
+        async with testbed.run_processors(testbed.make_processor(mail_servers=urls)):
             await server.wait_for_mails(1)
     assert wrong.mails == []
     assert wrong.tries == 0
@@ -282,14 +282,14 @@ async def test_alerts_are_held_during_mail_server_outage_and_sent_once(
 ) -> None:
     async with run_mail_server() as server:
         port = server.port
-    await testbed.raised(DEAD)
+    await testbed.raise_alerts(DEAD)
     url = (f"plain://127.0.0.1:{port}",)
-    async with testbed.working(testbed.make_processor(mail_servers=url)):
+    async with testbed.run_processors(testbed.make_processor(mail_servers=url)):
         notification = await testbed.wait_for_notification(
             lambda notification: notification.tries > 0 and notification.claimed_by is None
         )
         assert notification.outcome == f"pending: 127.0.0.1:{port}: cannot be reached: Connection refused"
-        await testbed.raised(Alert(AlertKind.MEMBER_FAILED, "host-2", "host-2 does not answer"))
+        await testbed.raise_alerts(Alert(AlertKind.MEMBER_FAILED, "host-2", "host-2 does not answer"))
         async with run_mail_server(port=port) as server:
             (mail,) = await server.wait_for_mails(1)
             assert mail["Subject"] == "[warrener] 2 hosts failed"
@@ -302,8 +302,8 @@ async def test_rejected_login_is_recorded_and_email_is_retried(
     async with run_mail_server(tls=context, implicit=True, auth=True) as server:
         with private_file(tmp_path / "password", "wrong") as secret:
             url = (f"smtps://{USER}@127.0.0.1:{server.port}",)
-            await testbed.raised(DEAD)
-            async with testbed.working(testbed.make_processor(mail_servers=url, mail_secret=secret)):
+            await testbed.raise_alerts(DEAD)
+            async with testbed.run_processors(testbed.make_processor(mail_servers=url, mail_secret=secret)):
                 notification = await testbed.wait_for_notification(lambda notification: bool(notification.outcome))
                 assert "refused the login of warrener: 535" in (notification.outcome or "")
                 secret.write_text(f"{PASSWORD}\n")  # The password file is read again for each email.
@@ -314,9 +314,9 @@ async def test_greylisted_email_is_retried_and_rejected_recipient_blocks_no_othe
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
     server.answers = {"ada@example.org": "450 4.2.0 come again", "gone@example.org": "550 5.1.1 no such user"}
-    await testbed.raised(DEAD)
+    await testbed.raise_alerts(DEAD)
     to = ("ada@example.org", "gone@example.org", "eve@example.org")
-    async with testbed.working(testbed.make_processor(mail_to=to)):
+    async with testbed.run_processors(testbed.make_processor(mail_to=to)):
         await server.wait_until(lambda: server.recipients == ["eve@example.org"] and server.tries >= 3)
         refused = await testbed.wait_for_notification(
             lambda notification: (notification.outcome or "").startswith("refused")
@@ -335,19 +335,19 @@ async def test_three_processors_send_each_notification_once(
         testbed.url = request.getfixturevalue("postgresql_url")
     to = tuple(f"admin{n}@example.org" for n in range(10))
     processors = [testbed.make_processor(f"desk-{n}", mail_to=to) for n in range(3)]
-    await testbed.raised(DEAD)
-    async with testbed.working(*processors):
+    await testbed.raise_alerts(DEAD)
+    async with testbed.run_processors(*processors):
         for processor in processors:  # Every processor receives the same alerts.
             processor.raise_alert(DEAD)
             processor.raise_alert(Alert(AlertKind.BACKLOG, "all", "too much"))
         await server.wait_for_mails(20)
-        await testbed.raised(BACK)
+        await testbed.raise_alerts(BACK)
         await server.wait_for_mails(30)
     assert sorted(server.recipients) == sorted(to * 3)
     assert len({mail["Message-ID"] for mail in server.mails}) == 30
 
 
-class CutOff(SqlStore):
+class FlakyStore(SqlStore):
     """A store that is unreachable while `is_unavailable` is set."""
 
     is_unavailable = False
@@ -368,9 +368,9 @@ async def test_database_outage_and_recovery_are_emailed_without_database(
 ) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.health_alerts.MIN_OUTAGE_DURATION", timedelta(seconds=1))
     store = testbed.store()
-    store.__class__ = CutOff
+    store.__class__ = FlakyStore
     processor = testbed.make_processor(store=store)
-    async with testbed.working(processor):
+    async with testbed.run_processors(processor):
         processor.raise_alert(failed(1))
         await server.wait_for_mails(1)
         store.is_unavailable = True  # type: ignore[attr-defined]
@@ -397,7 +397,7 @@ asyncio.run(run(Settings.read(broker="memory://", gossip="static://")))
 async def test_crash_loses_no_email_and_resends_only_identical_copy(
     testbed: AlertingTestbed, server: MailServer, point: str, tmp_path: Path
 ) -> None:
-    await testbed.raised(DEAD)
+    await testbed.raise_alerts(DEAD)
     given = testbed.settings
     environment = {
         **os.environ, "WARRENER_STORE": testbed.url, "WARRENER_STATE": str(tmp_path / "state"),
@@ -415,12 +415,12 @@ async def test_crash_loses_no_email_and_resends_only_identical_copy(
     before = len(server.mails)
     assert before == (point in ("gossip.sent-unrecorded", "gossip.sent"))
 
-    async with testbed.working(testbed.make_processor("desk-2", lease_s=2.0)):
+    async with testbed.run_processors(testbed.make_processor("desk-2", lease_s=2.0)):
         expected = {"gossip.sent-unrecorded": 2}.get(point, 1)
         await server.wait_for_mails(expected)
-        await testbed.raised(BACK)
+        await testbed.raise_alerts(BACK)
         await server.wait_until(lambda: any("(resolved)" in mail["Subject"] for mail in server.mails))
-    deaths = [mail for mail in server.mails if "(resolved)" not in mail["Subject"]]
-    assert len(deaths) == expected
-    assert len({mail["Message-ID"] for mail in deaths}) == 1
-    assert len({bytes(mail) for mail in deaths}) == 1
+    failure_emails = [mail for mail in server.mails if "(resolved)" not in mail["Subject"]]
+    assert len(failure_emails) == expected
+    assert len({mail["Message-ID"] for mail in failure_emails}) == 1
+    assert len({bytes(mail) for mail in failure_emails}) == 1

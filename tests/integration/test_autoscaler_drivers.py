@@ -21,7 +21,7 @@ from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError
 from warrener_plugins.autoscaler.drivers.command import CommandDriver
 
 
-async def counts(driver: PoolDriver, working: int, leaving: int = 0) -> None:
+async def wait_for_counts(driver: PoolDriver, working: int, leaving: int = 0) -> None:
     async def reached() -> bool:
         worker_group = await driver.list_members()
         return (len(worker_group.active), len(worker_group.draining)) == (working, leaving)
@@ -29,7 +29,7 @@ async def counts(driver: PoolDriver, working: int, leaving: int = 0) -> None:
     await wait_until(reached)
 
 
-async def failure(driver: PoolDriver) -> str:
+async def wait_for_error(driver: PoolDriver) -> str:
     """Wait until `list_members` raises an error, and return the error message."""
     text: list[str] = []
 
@@ -59,7 +59,7 @@ async def test_process_pool_scales_up_and_down(pool: ProcessPoolHarness) -> None
     await pool.wait_until_up(1, 2, 3)
     assert (pool.directory / "pool-h-2.env").read_text() == "blue"
     await driver.scale(1, {"pool-h-1": 0, "pool-h-2": 5, "pool-h-3": 1})
-    await counts(driver, 1)
+    await wait_for_counts(driver, 1)
     assert (await driver.list_members()).active == {"pool-h-2"}  # This worker had the highest load.
     await driver.scale(2, {})
     assert (await driver.list_members()).active == {"pool-h-1", "pool-h-2"}
@@ -74,7 +74,7 @@ async def test_new_driver_instance_adopts_existing_processes(pool: ProcessPoolHa
     assert (await later.list_members()).count == 3
     assert pool.pids() == pids
     await later.scale(0, {})
-    await counts(later, 0)
+    await wait_for_counts(later, 0)
 
 
 async def test_killed_process_is_reported_and_replaced(pool: ProcessPoolHarness) -> None:
@@ -82,10 +82,10 @@ async def test_killed_process_is_reported_and_replaced(pool: ProcessPoolHarness)
     await driver.scale(2, {})
     await pool.wait_until_up(1, 2)
     os.kill(pool.pids()[1], signal.SIGKILL)
-    assert (await failure(driver)).startswith("pool-h-1 exited with code -9 ")
-    await counts(driver, 1)
+    assert (await wait_for_error(driver)).startswith("pool-h-1 exited with code -9 ")
+    await wait_for_counts(driver, 1)
     await driver.scale(2, {})
-    await counts(driver, 2)
+    await wait_for_counts(driver, 2)
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ async def test_process_that_dies_at_startup_is_reported(
     pool.argv = argv
     driver = pool.make_driver()
     await driver.scale(1, {})
-    assert re.search(description, await failure(driver))
+    assert re.search(description, await wait_for_error(driver))
     assert (await driver.list_members()).count == 0
 
 
@@ -117,10 +117,10 @@ async def test_exit_of_draining_or_long_lived_process_is_not_error(
     await pool.wait_until_up(1, 2)
     (pool.directory / "pool" / "1.leaving").touch()
     os.kill(pool.pids()[1], signal.SIGKILL)
-    await counts(driver, 1)
+    await wait_for_counts(driver, 1)
     monkeypatch.setattr("warrener_plugins.autoscaler.drivers.processes._STARTUP_FAILURE_WINDOW_S", 0.0)
     os.kill(pool.pids()[2], signal.SIGKILL)
-    await counts(driver, 0)
+    await wait_for_counts(driver, 0)
 
 
 async def test_exit_of_draining_process_is_not_error_after_its_number_is_reused(pool: ProcessPoolHarness) -> None:
@@ -147,7 +147,7 @@ async def test_reused_pid_is_not_signalled(pool: ProcessPoolHarness) -> None:
     assert (worker_group.count, len(worker_group.draining)) == (1, 0)
     path.write_text(f"{pid} {started}\n")
     await driver.scale(0, {})
-    await counts(driver, 0)
+    await wait_for_counts(driver, 0)
 
 
 @pytest.mark.usefixtures("wrong_clock")
@@ -157,12 +157,12 @@ async def test_draining_process_is_counted_separately_and_stopped_after_timeout(
     await driver.scale(1, {})
     await pool.wait_until_up(1)
     await driver.scale(0, {})
-    await counts(driver, 0, leaving=1)
+    await wait_for_counts(driver, 0, leaving=1)
     await driver.scale(1, {})  # This starts a new worker with a different name.
     assert (await driver.list_members()).active == {"pool-h-2"}
     await pool.wait_until_up(2)
     pool.timeout_s = 0.0
-    await counts(pool.make_driver(), 1)
+    await wait_for_counts(pool.make_driver(), 1)
 
 
 async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
@@ -192,7 +192,7 @@ async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
     await wait_until(received)
     assert stops.read_text().count("stop") == 2
     monkeypatch.setattr("warrener_plugins.autoscaler.drivers.processes._KILL_AFTER_S", 0.0)
-    await counts(driver, 0)
+    await wait_for_counts(driver, 0)
 
 
 async def test_unusable_pool_directory_is_reported(pool: ProcessPoolHarness) -> None:
@@ -291,7 +291,7 @@ def docker(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def change(docker: Path, number: int, **fields: Any) -> None:
+def update_container(docker: Path, number: int, **fields: Any) -> None:
     """Update the fields of a fake container, creating the container if it does not exist."""
     path = docker / "containers.json"
     known = json.loads(path.read_text()) if path.exists() else {}
@@ -310,9 +310,9 @@ async def test_compose_scales_up_and_drains_highest_numbered_container(docker: P
     assert worker_group.find_member(make_worker("job-a", host="9" * 12)) is None
     await driver.scale(2, {})
     assert f"kill --signal=USR1 {'3' * 64}\n" in (docker / "said").read_text()
-    await counts(driver, 2, leaving=1)
-    change(docker, 3, running=False)
-    await counts(driver, 2)
+    await wait_for_counts(driver, 2, leaving=1)
+    update_container(docker, 3, running=False)
+    await wait_for_counts(driver, 2)
     assert f"rm {'3' * 64}\n" in (docker / "said").read_text()
 
 
@@ -321,7 +321,7 @@ async def test_compose_keeps_draining_container_when_scaling_up(docker: Path) ->
     await driver.scale(2, {})
     await driver.scale(1, {})
     await driver.scale(2, {})
-    await counts(driver, 2, leaving=1)
+    await wait_for_counts(driver, 2, leaving=1)
     assert "--scale job=3" in (docker / "said").read_text()
 
 
@@ -329,12 +329,12 @@ async def test_compose_stops_container_after_drain_timeout(docker: Path) -> None
     driver = make_compose_driver(docker, timeout_s=0)
     await driver.scale(2, {})
     await driver.scale(1, {})
-    await counts(driver, 1)
+    await wait_for_counts(driver, 1)
 
 
 async def test_compose_ignores_one_off_containers(docker: Path) -> None:
-    change(docker, 8, one_off=True)
-    change(docker, 9, one_off=True, running=False)
+    update_container(docker, 8, one_off=True)
+    update_container(docker, 9, one_off=True, running=False)
     driver = make_compose_driver(docker)
     assert (await driver.list_members()).count == 0
     await driver.scale(2, {})
@@ -348,8 +348,8 @@ async def test_compose_treats_restarted_draining_container_as_active(docker: Pat
     driver = make_compose_driver(docker, timeout_s=0)
     await driver.scale(2, {})
     await driver.scale(1, {})
-    change(docker, 2, started=2)
-    await counts(driver, 2)
+    update_container(docker, 2, started=2)
+    await wait_for_counts(driver, 2)
     assert f"stop {'2' * 64}" not in (docker / "said").read_text()
 
 
@@ -359,8 +359,8 @@ async def test_compose_removes_exited_containers_before_scaling_up(docker: Path)
     await driver.scale(4, {})
     await driver.scale(3, {})
     for number in (1, 2):
-        change(docker, number, running=False)
-    await counts(driver, 1, leaving=1)
+        update_container(docker, number, running=False)
+    await wait_for_counts(driver, 1, leaving=1)
     await driver.scale(2, {})
     worker_group = await driver.list_members()
     assert (len(worker_group.active), worker_group.draining) == (2, {"4" * 12})
@@ -370,5 +370,5 @@ async def test_compose_removes_exited_containers_before_scaling_up(docker: Path)
 async def test_compose_tolerates_container_removed_during_listing(docker: Path) -> None:
     driver = make_compose_driver(docker)
     await driver.scale(2, {})
-    change(docker, 2, goes=True)
+    update_container(docker, 2, goes=True)
     assert (await driver.list_members()).active == {"1" * 12}

@@ -39,7 +39,7 @@ class FakeDriver:
     def __init__(self) -> None:
         self.count = 0
         self.scaled = asyncio.Event()
-        self.fails = ""
+        self.error = ""
         self.may_list = asyncio.Event()
         self.may_list.set()
 
@@ -48,8 +48,8 @@ class FakeDriver:
         return PoolMembers(frozenset(str(number) for number in range(self.count)))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
-        if self.fails:
-            raise PoolDriverError(self.fails)
+        if self.error:
+            raise PoolDriverError(self.error)
         self.count = count
         self.scaled.set()
 
@@ -64,7 +64,7 @@ class AutoscalerTestbed:
         self.settings = Settings(state=tmp_path, host="here")
         self._tasks: dict[str, tuple[asyncio.Task[None], MemoryBroker]] = {}
 
-    def start(self, who: str, driver: FakeDriver, *, every: str = "50ms") -> None:
+    def start(self, instance_name: str, driver: FakeDriver, *, every: str = "50ms") -> None:
         pool = PoolConfig(serves=("job",), maximum=3, slots=1, processes=ProcessDriverConfig())
         rules = AutoscalerConfig(every=every, pools={"jobs": pool})
         broker = MemoryBroker(self.node)
@@ -75,13 +75,13 @@ class AutoscalerTestbed:
             list_workers=fail_to_list_workers,
             clock=LoopClock(),
             settings=self.settings,
-            instance_name=who,
-            rng=Random(who),
+            instance_name=instance_name,
+            rng=Random(instance_name),
         )
-        self._tasks[who] = asyncio.create_task(service.run()), broker
+        self._tasks[instance_name] = asyncio.create_task(service.run()), broker
 
-    async def end(self, who: str) -> None:
-        task, broker = self._tasks.pop(who)
+    async def end(self, instance_name: str) -> None:
+        task, broker = self._tasks.pop(instance_name)
         task.cancel()
         await asyncio.wait([task])
         await broker.close()
@@ -101,7 +101,7 @@ class AutoscalerTestbed:
             )
         )
 
-    async def wait_for_status(self, true: Callable[[AutoscalerStatus], bool]) -> AutoscalerStatus:
+    async def wait_for_status(self, condition: Callable[[AutoscalerStatus], bool]) -> AutoscalerStatus:
         """Wait until an autoscaler publishes a status that satisfies the condition, and return it."""
         subscription = await self.broker.subscribe(
             [get_control_queue(f"test-{new_token(self.rng)}", "autoscaler")], prefetch=100
@@ -112,15 +112,15 @@ class AutoscalerTestbed:
                     deliveries = await subscription.receive(100)
                     await subscription.ack(deliveries)
                     for delivery in deliveries:
-                        token = decode(delivery.kind, delivery.body, AutoscalerStatus)
-                        if true(token):
-                            return token
+                        status = decode(delivery.kind, delivery.body, AutoscalerStatus)
+                        if condition(status):
+                            return status
         finally:
             await subscription.close()
 
     async def close(self) -> None:
-        for who in list(self._tasks):
-            await self.end(who)
+        for instance_name in list(self._tasks):
+            await self.end(instance_name)
         await self.broker.close()
 
 
@@ -136,17 +136,17 @@ async def testbed(tmp_path: Path) -> AsyncIterator[AutoscalerTestbed]:
 async def test_only_leader_scales_and_standby_takes_over(testbed: AutoscalerTestbed) -> None:
     first, second = FakeDriver(), FakeDriver()
     testbed.start("a", first)
-    await testbed.wait_for_status(lambda token: token.is_leader)
+    await testbed.wait_for_status(lambda status: status.is_leader)
     testbed.start("b", second)
     await testbed.demand(9)
     async with asyncio.timeout(10):
         await first.scaled.wait()
     assert (first.count, second.count) == (3, 0)
     await testbed.end("a")
-    await testbed.wait_for_status(lambda token: token.autoscaler_id == "b" and token.is_leader)
+    await testbed.wait_for_status(lambda status: status.autoscaler_id == "b" and status.is_leader)
     await testbed.demand(9)  # Real schedulers publish their demand periodically.
     text = await testbed.wait_for_status(
-        lambda token: token.autoscaler_id == "b" and token.is_leader and bool(token.action)
+        lambda status: status.autoscaler_id == "b" and status.is_leader and bool(status.action)
     )
     assert text.action.startswith("0 → 3: 9 queued")
     assert second.count == 3
@@ -155,7 +155,7 @@ async def test_only_leader_scales_and_standby_takes_over(testbed: AutoscalerTest
 async def test_leadership_is_kept_with_long_poll_interval(testbed: AutoscalerTestbed) -> None:
     driver = FakeDriver()
     testbed.start("a", driver, every="1h")
-    await testbed.wait_for_status(lambda token: token.is_leader)
+    await testbed.wait_for_status(lambda status: status.is_leader)
     await testbed.demand(9)
     async with asyncio.timeout(10):
         await driver.scaled.wait()
@@ -168,10 +168,10 @@ async def test_leadership_is_kept_while_driver_is_slow(
     driver = FakeDriver()
     driver.may_list.clear()
     testbed.start("a", driver)
-    await testbed.wait_for_status(lambda token: token.is_leader)
+    await testbed.wait_for_status(lambda status: status.is_leader)
     first = asyncio.get_running_loop().time()
     await testbed.wait_for_status(
-        lambda token: token.is_leader and asyncio.get_running_loop().time() - first > turn.LEADERSHIP_TTL_S
+        lambda status: status.is_leader and asyncio.get_running_loop().time() - first > turn.LEADERSHIP_TTL_S
     )
     await testbed.demand(9)
     driver.may_list.set()
@@ -193,16 +193,16 @@ async def test_driver_error_raises_alert_that_resolves_on_recovery(
         return decode(delivery.kind, delivery.body, AlertMessage)
 
     driver = FakeDriver()
-    driver.fails = "the pond is frozen"
+    driver.error = "the pond is frozen"
     testbed.start("a", driver)
-    await testbed.wait_for_status(lambda token: token.is_leader)
+    await testbed.wait_for_status(lambda status: status.is_leader)
     await testbed.demand(9)
-    text = await testbed.wait_for_status(lambda token: bool(token.error))
+    text = await testbed.wait_for_status(lambda status: bool(status.error))
     assert (text.error, text.running, text.desired) == ("the pond is frozen", 0, 3)
     alert = await next_alert()
     assert (alert.alert_kind, alert.subject, alert.text, alert.resolved) == (
         "worker-pool-error", "jobs on here", "the pond is frozen", False,
     )  # fmt: skip
-    driver.fails = ""
+    driver.error = ""
     assert (await next_alert()).resolved
     assert driver.count == 3

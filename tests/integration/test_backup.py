@@ -46,18 +46,18 @@ async def accept(settings: Settings, key: str) -> RunId:
     return run.id
 
 
-async def found(settings: Settings) -> tuple[list[str], Installation]:
+async def read_database(settings: Settings) -> tuple[list[str], Installation]:
     store = open_store(settings.store_url)
-    deployment = await store.migrate(shards=4)
+    installation = await store.migrate(shards=4)
     runs = await store.read(lambda tx: tx.runs.list(RunFilter()))
     await store.close()
-    return sorted(run.key for run in runs), deployment
+    return sorted(run.key for run in runs), installation
 
 
 async def test_restore_returns_installation_to_backed_up_state(settings: Settings, tmp_path: Path) -> None:
     last = await accept(settings, "before")
-    open_elsewhere = open_store(settings.store_url)  # A backup works while services are connected.
-    await open_elsewhere.read(lambda tx: tx.shards.list_all())
+    other_connection = open_store(settings.store_url)  # A backup works while services are connected.
+    await other_connection.read(lambda tx: tx.shards.list_all())
     backup = await create_backup(settings, tmp_path / "backup")
     await accept(settings, "after")
     assert {path.name for path in tmp_path.iterdir()} >= {"backup"}
@@ -67,13 +67,13 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
 
     with pytest.raises(InvalidRequestError, match=r"stop .* first"):
         await restore_backup(settings, backup)
-    await open_elsewhere.close()
+    await other_connection.close()
     (settings.keys_dir / "claims.key").unlink()
     numbers = [await restore_backup(settings, verify_backup(tmp_path / "backup")) for _ in range(2)]
     assert numbers[1] > numbers[0]
-    keys, deployment = await found(settings)
+    keys, installation = await read_database(settings)
     assert keys == ["before"]
-    assert [(one.number, one.last_run) for one in deployment.restore_points] == [(numbers[1], last)]
+    assert [(one.number, one.last_run) for one in installation.restore_points] == [(numbers[1], last)]
     assert (settings.keys_dir / "claims.key").stat().st_mode & 0o777 == 0o600
     assert [run for run, _ in ArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
 
@@ -93,7 +93,7 @@ async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) ->
     (tmp_path / "backup/manifest.json").write_text("[]")
     with pytest.raises(InvalidRequestError, match="is not a Warrener backup"):
         verify_backup(tmp_path / "backup")
-    assert (await found(settings))[0] == ["one"]
+    assert (await read_database(settings))[0] == ["one"]
 
 
 async def test_restore_is_rejected_while_services_are_running(settings: Settings, tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ async def test_replaced_database_file_keeps_uncheckpointed_writes(tmp_path: Path
     for file, content in left.items():
         file.write_bytes(content)
     await restore_backup(settings, backup)
-    assert (await found(settings))[0] == ["one"]
+    assert (await read_database(settings))[0] == ["one"]
     with closing(sqlite3.connect(path.with_name("warrener.db.replaced"))) as replaced:
         assert replaced.execute("SELECT key FROM runs").fetchall() == [("last",)]
 
@@ -143,5 +143,5 @@ async def test_damaged_database_can_be_restored_but_not_backed_up(tmp_path: Path
         await create_backup(settings, tmp_path / "other")
     assert not (tmp_path / "other").exists()
     await restore_backup(settings, backup)
-    assert (await found(settings))[0] == ["one"]
+    assert (await read_database(settings))[0] == ["one"]
     assert sqlite3.connect(path).execute("PRAGMA integrity_check").fetchone() == ("ok",)

@@ -53,7 +53,7 @@ def slurm() -> Iterator[SlurmServer]:
 
 
 @pytest.fixture
-def again(slurm: SlurmServer, tmp_path: Path) -> Callable[..., BatchTarget]:
+def make_target(slurm: SlurmServer, tmp_path: Path) -> Callable[..., BatchTarget]:
     """Provide a factory of batch targets. Each call corresponds to a new worker instance."""
 
     def make(**how: Any) -> BatchTarget:
@@ -78,7 +78,7 @@ def batches(directory: Path) -> list[Path]:
     return list((directory / "site" / "batches").glob("wr*"))
 
 
-async def begins(target: BatchTarget, started: JobHandle) -> None:
+async def wait_until_running(target: BatchTarget, started: JobHandle) -> None:
     await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[started.ref]))
 
 
@@ -94,12 +94,12 @@ class InterceptingRunner(LocalCommandRunner):
         return await super().run(command) if answer is None else command.parse(answer)
 
 
-def knows_nothing(query: BatchCommand[Any]) -> CommandResult | None:
+def respond_with_no_jobs(query: BatchCommand[Any]) -> CommandResult | None:
     """Respond to `squeue` like a controller that has lost all of its jobs."""
     return CommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n") if query.argv[0] == "squeue" else None
 
 
-def wrapped(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
+def wrap_commands(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
     """Wrap Slurm commands in scripts, as some sites do, and return an environment that finds the wrappers first."""
     directory.mkdir()
     for name, script in scripts.items():
@@ -111,7 +111,9 @@ def wrapped(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str
 # ── duplicate and missing batches ────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_pending_jobs_of_removed_batch_are_cancelled_only_by_their_own_site(again, job, slurm, tmp_path) -> None:
+async def test_pending_jobs_of_removed_batch_are_cancelled_only_by_their_own_site(
+    make_target, job, slurm, tmp_path
+) -> None:
     for name, site in (("wr000000000001", "site"), ("wr000000000002", "another site")):
         gone = JobArray(name, tmp_path / site / "batches" / name, 2, "true", ["--hold"])
         gone.directory.mkdir(parents=True)
@@ -127,20 +129,20 @@ async def test_pending_jobs_of_removed_batch_are_cancelled_only_by_their_own_sit
         return {row.member.batch for row in rows if row.phase == "held"}
 
     assert len(await held()) == 2
-    target = again()
+    target = make_target()
     assert (await wait_for_end(target, await start_job(target, job("true")))).exit_code == 0
     assert await wait_until(held, lambda names: len(names) < 2) == {"wr000000000002"}
 
 
 @pytest.mark.parametrize("by_new_instance", [False, True])
 async def test_losing_batch_directory_fails_no_attempt(
-    again, job, slurm, tmp_path, monkeypatch, *, by_new_instance: bool
+    make_target, job, slurm, tmp_path, monkeypatch, *, by_new_instance: bool
 ) -> None:
     # Submit as soon as both attempts are there.
     monkeypatch.setattr("warrener_plugins.hpc.batch.submitter.MAX_BATCH_SIZE", 2)
     request: list[str] = []
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv[0]))
-    target = again(
+    target = make_target(
         timeouts=FAST_TIMEOUTS._replace(batch_window_s=600), options=["--exclusive"], runner=runner
     )  # With --exclusive, the second attempt stays pending.
     started = await asyncio.gather(*(start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)))
@@ -148,7 +150,7 @@ async def test_losing_batch_directory_fails_no_attempt(
     (batch,) = batches(tmp_path)
     shutil.rmtree(batch)
     if by_new_instance:
-        target = again(runner=runner)
+        target = make_target(runner=runner)
         started = [await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)]
     request.clear()
     await wait_until(lambda: target.poll(started, 0), lambda _: request.count("squeue") >= 3)
@@ -157,8 +159,8 @@ async def test_losing_batch_directory_fails_no_attempt(
     assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == ([0, 0] if by_new_instance else [0])
 
 
-async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, again, job, tmp_path) -> None:
-    target = again(options=["--hold"])
+async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, make_target, job, tmp_path) -> None:
+    target = make_target(options=["--hold"])
     started = await start_job(target, job("true"))
     (stored,) = target._store.iter_batches()
 
@@ -180,22 +182,22 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
     assert stored.id not in pending
 
 
-async def test_attempt_without_owner_file_still_counts_as_started(again, job, tmp_path) -> None:
-    first = again()
+async def test_attempt_without_owner_file_still_counts_as_started(make_target, job, tmp_path) -> None:
+    first = make_target()
     started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     for name in ("owner", "runner"):
         (first.get_attempt_dir(REF) / name).unlink()
-    later = again()
+    later = make_target()
     assert is_running((await later.poll([started], 0))[REF])
     (tmp_path / "run" / "go").touch()
     assert (await wait_for_end(later, started)).exit_code == 0
 
 
-async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, again, job, tmp_path) -> None:
-    target = again()
+async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, make_target, job, tmp_path) -> None:
+    target = make_target()
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
-    await begins(target, started)
+    await wait_until_running(target, started)
     (stored,) = target._store.iter_batches()
     await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
     await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "log"))
@@ -207,10 +209,10 @@ async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, again, j
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
-async def test_attempt_requeued_by_slurm_is_lost(slurm, again, job) -> None:
-    target = again()
+async def test_attempt_requeued_by_slurm_is_lost(slurm, make_target, job) -> None:
+    target = make_target()
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
-    await begins(target, started)
+    await wait_until_running(target, started)
     (row,) = [
         row
         for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
@@ -220,29 +222,29 @@ async def test_attempt_requeued_by_slurm_is_lost(slurm, again, job) -> None:
     assert "and requeued" in str(await wait_for_end(target, started))
 
 
-async def test_batch_is_removed_when_worker_restarts_between_cleanups(again, job, tmp_path) -> None:
-    first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5))
+async def test_batch_is_removed_when_worker_restarts_between_cleanups(make_target, job, tmp_path) -> None:
+    first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5))
     both = await asyncio.gather(*(start_job(first, job("true"), ref=ref) for ref in refs(2)))
     for one in both:
         await wait_for_end(first, one)
     await first.clean_up(both[0])
     assert batches(tmp_path)
-    later = again()
+    later = make_target()
     await later.clean_up(both[1])
     await later.clean_up(both[1])
     assert not batches(tmp_path)
 
 
-async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slurm, again, job, tmp_path) -> None:
+async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slurm, make_target, job, tmp_path) -> None:
     loses = InterceptingRunner(slurm.env, lambda query: CommandResult(None) if query.argv[0] == "sbatch" else None)
-    first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
+    first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
     starting = [asyncio.create_task(start_job(first, job("true"), ref=ref)) for ref in refs(2)]
     await wait_until(lambda: batches(tmp_path))
     for one in starting:
         one.cancel()
     full = CommandResult(1, stderr="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
     answers = [full]
-    later = again(
+    later = make_target(
         runner=InterceptingRunner(
             slurm.env, lambda request: answers.pop() if request.argv[0] == "sbatch" and answers else None
         )
@@ -253,67 +255,71 @@ async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slu
         assert (await wait_for_end(later, await start_job(later, job("true"), ref=ref))).exit_code == 0
 
 
-async def test_started_job_confirms_its_batch_immediately(again, job, tmp_path) -> None:
-    first = again()
+async def test_started_job_confirms_its_batch_immediately(make_target, job, tmp_path) -> None:
+    first = make_target()
     await wait_for_end(first, await start_job(first, job("true")))
     submitted = batches(tmp_path)[0] / "submitted"
     number = submitted.read_text()
     submitted.unlink()
-    later = again(timeouts=FAST_TIMEOUTS._replace(confirm_poll_s=3600))
+    later = make_target(timeouts=FAST_TIMEOUTS._replace(confirm_poll_s=3600))
     starting = asyncio.create_task(start_job(later, job("true")))
     await wait_until(starting.done)
     assert (await wait_for_end(later, await starting)).exit_code == 0
     assert submitted.read_text() == number
 
 
-async def test_started_batch_unknown_to_slurm_loses_only_pending_attempts(slurm, again, job, tmp_path) -> None:
-    first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), options=["--hold"])
+async def test_started_batch_unknown_to_slurm_loses_only_pending_attempts(slurm, make_target, job, tmp_path) -> None:
+    first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), options=["--hold"])
     counts = job(*shell("echo ran >> count"))
     await asyncio.gather(*(start_job(first, counts, ref=ref) for ref in refs(2)))
     submitted = batches(tmp_path)[0] / "submitted"
     slurm.run("scontrol", "release", f"{submitted.read_text()}_0")
     await wait_until(lambda: any((first.get_attempt_dir(ref) / "exit.json").exists() for ref in refs(2)))
     submitted.unlink()
-    later = again(runner=InterceptingRunner(slurm.env, knows_nothing))
+    later = make_target(runner=InterceptingRunner(slurm.env, respond_with_no_jobs))
     started = [await start_job(later, counts, ref=ref) for ref in refs(2)]
     await wait_until(lambda: later.poll(started, 0), lambda seen: {*map(type, seen.values())} == {JobFinished, JobLost})
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
-async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, again, job, tmp_path) -> None:
-    first = again()
+async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, make_target, job, tmp_path) -> None:
+    first = make_target()
     await wait_for_end(first, await start_job(first, job(*shell("echo ran >> count"))))
     (batches(tmp_path)[0] / "submitted").unlink()
     (first.get_attempt_dir(REF) / "owner").write_text("damaged")
 
     def forgets(query: BatchCommand[Any]) -> CommandResult | None:
         return (
-            CommandResult(1, stderr="Slurm temporarily unable") if query.argv[0] == "sbatch" else knows_nothing(query)
+            CommandResult(1, stderr="Slurm temporarily unable")
+            if query.argv[0] == "sbatch"
+            else respond_with_no_jobs(query)
         )
 
-    later = again(runner=InterceptingRunner(slurm.env, forgets))
+    later = make_target(runner=InterceptingRunner(slurm.env, forgets))
     assert (await wait_for_end(later, await start_job(later, job(*shell("echo ran >> count"))))).exit_code == 0
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
-async def test_batches_are_split_to_fit_maximum_array_size(slurm, again, job, tmp_path) -> None:
+async def test_batches_are_split_to_fit_maximum_array_size(slurm, make_target, job, tmp_path) -> None:
     description = "sbatch: error: Batch job submission failed: Invalid job array specification"
 
     def limit(query: BatchCommand[Any]) -> CommandResult | None:
         sizes = [int(token.rpartition("-")[2]) + 1 for token in query.argv if token.startswith("--array=")]
         return CommandResult(1, stderr=description) if sizes and sizes[0] > 3 else None
 
-    target = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=InterceptingRunner(slurm.env, limit))
+    target = make_target(
+        timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=InterceptingRunner(slurm.env, limit)
+    )
     started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(10)))
     assert [(await wait_for_end(target, one)).exit_code for one in started] == [0] * 10
     assert len(batches(tmp_path)) in (4, 5)  # Each batch has two or three attempts.
 
 
-async def test_attempt_with_damaged_batch_file_runs_once(again, job, tmp_path) -> None:
-    first = again()
-    await begins(first, await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT))))
+async def test_attempt_with_damaged_batch_file_runs_once(make_target, job, tmp_path) -> None:
+    first = make_target()
+    await wait_until_running(first, await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT))))
     (batches(tmp_path)[0] / "batch.json").write_text('{"members": 1')
-    later = again()
+    later = make_target()
     started = await start_job(later, job(*shell(WAIT_FOR_GO_SCRIPT)))
     assert is_running((await later.poll([started], 3 * FAST_TIMEOUTS.report_wait_s))[REF])
     (tmp_path / "run" / "go").touch()
@@ -321,9 +327,9 @@ async def test_attempt_with_damaged_batch_file_runs_once(again, job, tmp_path) -
     assert (await read_output(later, started))["stdout"] == "1\n"
 
 
-async def test_attempt_reported_lost_before_start_never_starts(slurm, again, job, tmp_path) -> None:
+async def test_attempt_reported_lost_before_start_never_starts(slurm, make_target, job, tmp_path) -> None:
     """Slurm omits the job from its listing, and starts it after the attempt was reported as lost."""
-    target = again(options=["--hold"], runner=InterceptingRunner(slurm.env, knows_nothing))
+    target = make_target(options=["--hold"], runner=InterceptingRunner(slurm.env, respond_with_no_jobs))
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     assert isinstance(await wait_for_end(target, started), JobLost)
     (row,) = [
@@ -336,9 +342,9 @@ async def test_attempt_reported_lost_before_start_never_starts(slurm, again, job
     assert not (tmp_path / "run" / "count").exists()
 
 
-async def test_running_attempt_unknown_to_slurm_keeps_running(slurm, again, job, tmp_path) -> None:
-    target = again(
-        timeouts=FAST_TIMEOUTS._replace(report_wait_s=3.0), runner=InterceptingRunner(slurm.env, knows_nothing)
+async def test_running_attempt_unknown_to_slurm_keeps_running(slurm, make_target, job, tmp_path) -> None:
+    target = make_target(
+        timeouts=FAST_TIMEOUTS._replace(report_wait_s=3.0), runner=InterceptingRunner(slurm.env, respond_with_no_jobs)
     )
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
@@ -389,15 +395,15 @@ async def test_preempted_attempt_is_lost(job, tmp_path) -> None:
     with slurm_with(preempts) as slurm:
         target = make_batch_target(tmp_path / "site", slurm.env, options=["--exclusive"])
         started = await start_job(target, job("sleep", "300"))
-        await begins(target, started)
+        await wait_until_running(target, started)
         slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
         assert "was terminated by the cluster on node n1 (PREEMPTED)" in str(await wait_for_end(target, started))
 
 
-async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, again, job) -> None:
+async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, make_target, job) -> None:
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
-        target = again()
+        target = make_target()
         started = await start_job(target, job("true", timeout_s=3600))
         end = await wait_for_end(target, started)
         assert isinstance(end, JobFinished)
@@ -414,16 +420,16 @@ async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, agai
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
 
 
-async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm, again, job) -> None:
+async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm, make_target, job) -> None:
     request: list[str] = []
 
     def note(query: BatchCommand[Any]) -> None:
         if query.argv[0] == "sbatch":
             request.append(next((token for token in query.argv if token.startswith("--exclude")), ""))
 
-    target = again(runner=InterceptingRunner(slurm.env, note))
+    target = make_target(runner=InterceptingRunner(slurm.env, note))
     started = await start_job(target, job("sleep", "60"))
-    await begins(target, started)
+    await wait_until_running(target, started)
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
     assert isinstance(await wait_for_end(target, started), JobLost)
     later = await start_job(target, job("true"), ref=REF._replace(attempt=2))
@@ -434,12 +440,12 @@ async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm
 # ── cancelling ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_lost_scancel_is_retried(slurm, again, job) -> None:
+async def test_lost_scancel_is_retried(slurm, make_target, job) -> None:
     lost = [CommandResult(None), CommandResult(None)]
     runner = InterceptingRunner(
         slurm.env, lambda request: lost.pop() if request.argv[0] == "scancel" and lost else None
     )
-    target = again(options=["--hold"], runner=runner)
+    target = make_target(options=["--hold"], runner=runner)
     started = await start_job(target, job("true"))
     await target.kill(started, "cancelled")
     assert await wait_for_end(target, started) == JobLost("the job was stopped before it started")
@@ -451,10 +457,10 @@ async def test_lost_scancel_is_retried(slurm, again, job) -> None:
     ]
 
 
-async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, again, job) -> None:
+async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, make_target, job) -> None:
     request: list[Sequence[str]] = []
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
-    target = again(options=["--hold"], timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=runner)
+    target = make_target(options=["--hold"], timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=runner)
     started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(20)))
     await asyncio.gather(*(target.kill(one, "cancelled") for one in started))
     for one in started:
@@ -462,29 +468,29 @@ async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, again, job
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
 
 
-async def test_unsubmitted_attempt_can_be_killed(again, job) -> None:
-    first = again()
+async def test_unsubmitted_attempt_can_be_killed(make_target, job) -> None:
+    first = make_target()
     first._starter.create_attempt_dir(first.get_attempt_dir(REF), job("true"), "note")
-    later = again()
+    later = make_target()
     (found,) = await later.list_jobs()
     await later.kill(found, "cancelled")
     assert await wait_for_end(later, found) == JobLost("the job was stopped before it started")
     await later.clean_up(found)
 
 
-async def test_attempt_waiting_for_secrets_can_be_killed(again, job, tmp_path) -> None:
-    first = again()
+async def test_attempt_waiting_for_secrets_can_be_killed(make_target, job, tmp_path) -> None:
+    first = make_target()
     started = await start_job(first, job("true", secrets={"PASSWORD": "canary"}))
     await wait_until((first.get_attempt_dir(REF) / "secrets").exists)
-    later = again()
+    later = make_target()
     await later.kill(started, "cancelled")
     assert (await wait_for_end(later, started)).stop_reason == "cancelled"
 
 
-async def test_attempt_with_frozen_runner_is_cancelled_through_slurm(again, job) -> None:
-    target = again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0))
+async def test_attempt_with_frozen_runner_is_cancelled_through_slurm(make_target, job) -> None:
+    target = make_target(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0))
     started = await start_job(target, job(*shell("kill -STOP $PPID; sleep 300"), grace_s=0.5))
-    await begins(target, started)
+    await wait_until_running(target, started)
     await target.kill(started, "cancelled")
     assert await wait_for_end(target, started)
 
@@ -502,65 +508,69 @@ class StaleControllerRunner(LocalCommandRunner):
         return [row._replace(phase="running", native_state="RUNNING", reason="", termination_cause="") for row in rows]
 
 
-async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart(slurm, again, job, tmp_path) -> None:
-    first = again()
+async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart(
+    slurm, make_target, job, tmp_path
+) -> None:
+    first = make_target()
     started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
     reported = await wait_for_end(first, started)
     assert "was cancelled in the batch system" in reported.error
-    assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == reported
+    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == reported
 
 
-async def test_refused_attempt_stays_refused_after_worker_restart(slurm, again, job) -> None:
+async def test_refused_attempt_stays_refused_after_worker_restart(slurm, make_target, job) -> None:
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
-        first = again()
+        first = make_target()
         started = await start_job(first, job("true", timeout_s=3600))
         reported = await wait_for_end(first, started)
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
     assert reported.stop_reason == "refused"
-    assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == reported
+    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == reported
 
 
-async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, again, job) -> None:
-    first = again(options=["--hold"])
+async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, make_target, job) -> None:
+    first = make_target(options=["--hold"])
     started = await start_job(first, job("true"))
     await first.kill(started, "cancelled")
     await wait_for_end(first, started)
-    assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == JobLost(
+    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == JobLost(
         "the job was stopped before it started"
     )
 
 
-async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, again, job, tmp_path) -> None:
+async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, make_target, job, tmp_path) -> None:
     hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
-    first = again(runner=LocalCommandRunner(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
+    first = make_target(runner=LocalCommandRunner(wrap_commands(tmp_path / "bin", slurm.env, sbatch=hangs)))
     started = await start_job(first, job("true"))
     await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
     await first.kill(started, "cancelled")
-    assert await wait_for_end(again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
+    assert await wait_for_end(make_target(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
         "the job was stopped before it started"
     )
     assert not slurm.run("squeue", "-h", "-t", "running")
 
 
-async def test_replaced_worker_records_no_final_state(slurm, again, job, tmp_path) -> None:
+async def test_replaced_worker_records_no_final_state(slurm, make_target, job, tmp_path) -> None:
     old, new = FailoverLeaseDirectory(tmp_path / "failover"), FailoverLeaseDirectory(tmp_path / "failover")
     await old.acquire(1)
-    deaf = InterceptingRunner(slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None)
-    first = again(failover_dir=old, runner=deaf)
+    failing_runner = InterceptingRunner(
+        slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None
+    )
+    first = make_target(failover_dir=old, runner=failing_runner)
     started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     await new.acquire(2)
     slurm.run("scancel", "--user=root")
     await wait_for_end(first, started)
-    assert "was cancelled in the batch system" in (await wait_for_end(again(failover_dir=new), started)).error
+    assert "was cancelled in the batch system" in (await wait_for_end(make_target(failover_dir=new), started)).error
 
 
-async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, again, job, tmp_path) -> None:
-    target = again(runner=StaleControllerRunner(slurm.env))
+async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, make_target, job, tmp_path) -> None:
+    target = make_target(runner=StaleControllerRunner(slurm.env))
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
@@ -570,9 +580,9 @@ async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, agai
 # ── unusual arguments, paths and output ──────────────────────────────────────────────────────────────────────────
 
 
-async def test_arguments_may_contain_arbitrary_bytes(again, job) -> None:
+async def test_arguments_may_contain_arbitrary_bytes(make_target, job) -> None:
     odd = ["", "a\nb", "'\"`$(id)\\", "\udcff\udc80", "ü%j%%", "x" * 100_000]
-    target = again()
+    target = make_target()
     started = await start_job(target, job(*python("import os, sys; os.write(1, ascii(sys.argv[1:]).encode())"), *odd))
     assert (await wait_for_end(target, started)).exit_code == 0
     assert (await read_output(target, started))["stdout"] == ascii(odd)
@@ -592,34 +602,34 @@ async def test_directory_names_may_contain_special_characters(slurm, job, tmp_pa
     ["rm -rf ../site/attempts/*", "cd ../site/attempts/*; rm owner runner; mkdir owner; mkfifo exit.json",
      "cd ../site/attempts/*; rm -f *; touch asks stop", "rm -rf ../site/batches", "echo x > ../site/attempts/*/owner"],
 )  # fmt: skip
-async def test_attempt_finishes_even_if_job_destroys_its_files(again, job, tmp_path, does: str) -> None:
-    target = again()
+async def test_attempt_finishes_even_if_job_destroys_its_files(make_target, job, tmp_path, does: str) -> None:
+    target = make_target()
     started = await start_job(target, job(*shell(f"cd {shlex.quote(str(tmp_path))}/run; {does}")))
     assert isinstance(await wait_for_end(target, started), JobFinished | JobLost)
     await target.clean_up(started)
     assert await target.list_jobs() == []
 
 
-async def test_site_banners_around_command_output_are_ignored(slurm, again, job, tmp_path) -> None:
+async def test_site_banners_around_command_output_are_ignored(slurm, make_target, job, tmp_path) -> None:
     noisy = 'echo "Welcome: 12 | 3"; {} "$@"; code=$?; echo; echo "job 77 | costs 3"; exit $code'
     commands = ("sbatch", "squeue")
-    env = wrapped(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
+    env = wrap_commands(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
     slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
-    target = again(runner=LocalCommandRunner(env))
+    target = make_target(runner=LocalCommandRunner(env))
     started = await start_job(target, job(*shell("sleep 1; exit 3")))
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
-async def test_empty_squeue_output_does_not_end_attempt(slurm, again, job, tmp_path) -> None:
+async def test_empty_squeue_output_does_not_end_attempt(slurm, make_target, job, tmp_path) -> None:
     silent = InterceptingRunner(slurm.env, lambda query: CommandResult(0) if query.argv[0] == "squeue" else None)
-    target = again(runner=silent, options=["--hold"])
+    target = make_target(runner=silent, options=["--hold"])
     started = await start_job(target, job("true"))
     seen = await target.poll([started], 4 * FAST_TIMEOUTS.report_wait_s)
     assert isinstance(seen[REF], JobActive)
 
 
 async def test_timed_out_command_leaves_no_process(slurm, tmp_path) -> None:
-    env = wrapped(tmp_path / "bin", slurm.env, squeue='sleep 300 & echo $! > "$HOME/pid"; wait') | {
+    env = wrap_commands(tmp_path / "bin", slurm.env, squeue='sleep 300 & echo $! > "$HOME/pid"; wait') | {
         "HOME": str(tmp_path)
     }
     query = BatchCommand(("squeue",), lambda answer: answer, timeout_s=1)
@@ -635,8 +645,8 @@ async def test_status_query_ignores_logname_variable(slurm, job, tmp_path, monke
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
-async def test_attempt_is_postponed_if_sbatch_is_missing(again, job) -> None:
-    answer = await again(runner=LocalCommandRunner({"PATH": "/nowhere"})).start(REF, job("true"), metadata="note")
+async def test_attempt_is_postponed_if_sbatch_is_missing(make_target, job) -> None:
+    answer = await make_target(runner=LocalCommandRunner({"PATH": "/nowhere"})).start(REF, job("true"), metadata="note")
     assert isinstance(answer, JobPostponed)
     assert "sbatch cannot be started" in answer.reason
 

@@ -79,7 +79,7 @@ async def test_frozen_controller_does_not_cause_duplicate_execution(slurm, targe
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
-class Broken(LocalCommandRunner):
+class LostResponseRunner(LocalCommandRunner):
     """A command runner that loses the response to the first `sbatch`. `arrives` sets whether Slurm receives it."""
 
     def __init__(self, env: Any, *, arrives: bool) -> None:
@@ -102,20 +102,20 @@ class Broken(LocalCommandRunner):
 async def test_submission_with_lost_response_is_repeated_only_if_not_found(
     slurm, tmp_path, job, *, arrives: bool
 ) -> None:
-    reach = Broken(slurm.env, arrives=arrives)
-    target = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
+    runner = LostResponseRunner(slurm.env, arrives=arrives)
+    target = make_batch_target(tmp_path / "site", slurm.env, runner=runner)
     started = await start_job(target, job(COUNTS))
     assert (await wait_for_end(target, started)).exit_code == 0
     assert (await read_output(target, started))["stdout"] == "1\n"
-    assert reach.submitted == (1 if arrives else 2)
+    assert runner.submitted == (1 if arrives else 2)
 
 
 @pytest.mark.parametrize("arrives", [False, True])
 async def test_restarted_worker_resolves_unconfirmed_submission(slurm, tmp_path, job, *, arrives: bool) -> None:
-    reach = Broken(slurm.env, arrives=arrives)
-    first = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
+    runner = LostResponseRunner(slurm.env, arrives=arrives)
+    first = make_batch_target(tmp_path / "site", slurm.env, runner=runner)
     starting = asyncio.create_task(start_job(first, job(COUNTS)))
-    await reach.has_lost.wait()
+    await runner.has_lost.wait()
     starting.cancel()
     later = make_batch_target(tmp_path / "site", slurm.env)
     (found,) = await later.list_jobs()
@@ -126,11 +126,11 @@ async def test_restarted_worker_resolves_unconfirmed_submission(slurm, tmp_path,
 
 
 async def test_unconfirmed_pending_batch_is_found_by_name(slurm, tmp_path, job) -> None:
-    reach = Broken(slurm.env, arrives=True)
-    target = make_batch_target(tmp_path / "site", slurm.env, runner=reach, options=["--hold"])
+    runner = LostResponseRunner(slurm.env, arrives=True)
+    target = make_batch_target(tmp_path / "site", slurm.env, runner=runner, options=["--hold"])
     await start_job(target, job(COUNTS))
     assert not (target.get_attempt_dir(REF) / "owner").exists()
-    assert reach.submitted == 1
+    assert runner.submitted == 1
 
 
 async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path) -> None:
@@ -232,7 +232,7 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     worker = JobExecutorHarness(tmp_path, target=target)
     assignment = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done")
-    performing = asyncio.create_task(worker.executor.execute(assignment))
+    execution = asyncio.create_task(worker.executor.execute(assignment))
 
     def reported() -> str:
         return assignment.progress.message if assignment.progress is not None else "nothing"
@@ -246,7 +246,7 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     slurm.run("scontrol", "release", row.batch_id)
     await wait_until(reported, lambda args: not args)
     (worker.run_dir / "go").touch()
-    assert await performing == {"exit_code": 0}
+    assert await execution == {"exit_code": 0}
 
 
 async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServer, slurm, job, tmp_path) -> None:
@@ -270,14 +270,14 @@ async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServe
 async def test_timeout_starts_when_job_leaves_slurm_queue(slurm: SlurmServer, tmp_path: Path) -> None:
     worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env, options=["--hold"]))
     job = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done", timeout_s=60)
-    performing = asyncio.create_task(worker.executor.execute(job))
+    execution = asyncio.create_task(worker.executor.execute(job))
     held = await wait_until(lambda: job.progress and re.search(r"job (\S+) is held", job.progress.message))
     assert job.timeout_start_s == float("inf")
     released_s = asyncio.get_running_loop().time()
     slurm.run("scontrol", "release", held[1])
     await wait_until(lambda: released_s <= job.timeout_start_s < float("inf"))
     (worker.run_dir / "go").touch()
-    await performing
+    await execution
 
 
 async def test_parallel_job_runs_on_all_its_nodes(slurm: SlurmServer, tmp_path: Path) -> None:

@@ -60,11 +60,11 @@ async def alarm(node: RabbitMQNode, what: tuple[str, str, str] = MEMORY) -> Asyn
         await asyncio.to_thread(node.ctl, command, usual)
 
 
-def order(text: str) -> Message:
+def make_message(text: str) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def take_until(subscription: Subscription, *wanted: str) -> list[str]:
+async def receive_until(subscription: Subscription, *wanted: str) -> list[str]:
     """Receive and acknowledge messages until all wanted bodies have arrived, and return every body received."""
     seen: list[str] = []
     async with asyncio.timeout(10):
@@ -81,19 +81,19 @@ async def test_alarm_blocks_publishers_with_reason_while_consumers_continue(
 ) -> None:
     broker = connect(amqp_url)
     jobs = await broker.subscribe([JOBS], prefetch=1)
-    await broker.publish(order("before"))
-    await broker.publish(order("waits in its queue"))
+    await broker.publish(make_message("before"))
+    await broker.publish(make_message("waits in its queue"))
     async with alarm(rabbitmq, what):
         with pytest.raises(BrokerBlockedError, match=rf"dispatches/1.*is blocked: {name} \(low on"):
-            await broker.publish(order("on its way when the alarm began"))
+            await broker.publish(make_message("on its way when the alarm began"))
         assert not await broker.is_ready()
         assert f"is blocked: {name}" in broker.get_error()
         async with asyncio.timeout(5):
-            await take_until(jobs, "before", "waits in its queue")
-    await broker.publish(order("after"))
+            await receive_until(jobs, "before", "waits in its queue")
+    await broker.publish(make_message("after"))
     assert await broker.is_ready()
     assert not broker.get_error()
-    await take_until(jobs, "after")
+    await receive_until(jobs, "after")
 
 
 async def test_publishes_rejected_during_alarm_are_not_buffered(
@@ -103,13 +103,13 @@ async def test_publishes_rejected_during_alarm_are_not_buffered(
     jobs = await broker.subscribe([JOBS], prefetch=1000)
     async with alarm(rabbitmq):
         with pytest.raises(BrokerBlockedError):
-            await broker.publish(order("first"))
-        tries = [asyncio.create_task(broker.publish(order(f"try {number}"))) for number in range(500)]
+            await broker.publish(make_message("first"))
+        tries = [asyncio.create_task(broker.publish(make_message(f"try {number}"))) for number in range(500)]
         answers = await asyncio.gather(*tries, return_exceptions=True)
         assert all(isinstance(answer, BrokerBlockedError) for answer in answers)
-    await broker.publish(order("last"))
+    await broker.publish(make_message("last"))
     # The first message was already in the connection when the alarm began. None of the other 500 was sent.
-    assert set(await take_until(jobs, "last")) <= {"first", "last"}
+    assert set(await receive_until(jobs, "last")) <= {"first", "last"}
 
 
 async def test_blocked_publish_completes_if_alarm_clears_before_timeout(
@@ -119,11 +119,11 @@ async def test_blocked_publish_completes_if_alarm_clears_before_timeout(
     try:
         jobs = await broker.subscribe([JOBS], prefetch=10)
         async with alarm(rabbitmq) as end:
-            publishing = [asyncio.create_task(broker.publish(order(text))) for text in "abc"]
+            publishing = [asyncio.create_task(broker.publish(make_message(text))) for text in "abc"]
             await asyncio.to_thread(end)
             async with asyncio.timeout(60):
                 await asyncio.gather(*publishing)
-        assert sorted(await take_until(jobs, *"abc")) == ["a", "b", "c"]
+        assert sorted(await receive_until(jobs, *"abc")) == ["a", "b", "c"]
     finally:
         await broker.close()
 
@@ -135,7 +135,7 @@ async def test_client_can_connect_and_close_during_alarm(
         broker = connect(amqp_url)
         await broker.declare([JOBS])
         with pytest.raises(BrokerBlockedError):
-            await broker.publish(order("a"))
+            await broker.publish(make_message("a"))
         async with asyncio.timeout(8):
             await broker.close()
 

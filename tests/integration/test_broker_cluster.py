@@ -59,7 +59,7 @@ def test_invalid_url_error_hides_password(url: str) -> None:
 
 
 @asynccontextmanager
-async def fleet_at(directory: Path, url: str) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
+async def run_installation(directory: Path, url: str) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
     """Run an installation on an existing broker."""
     fleet = LocalInstallation(directory, database="sqlite", settings={"WARRENER_BROKER": url})
     await asyncio.to_thread(fleet.__enter__)
@@ -71,7 +71,7 @@ async def fleet_at(directory: Path, url: str) -> AsyncIterator[tuple[LocalInstal
         await asyncio.to_thread(fleet.__exit__, None, None, None)
 
 
-async def submitted(client: AsyncClient, count: int) -> list[AsyncRun]:
+async def submit_runs(client: AsyncClient, count: int) -> list[AsyncRun]:
     request = [RunRequest(key=f"r{next(_numbers)}") for _ in range(count)]
     return list(await retry_until_success(lambda: client.submit_many(JOB, request), GatewayUnavailableError))
 
@@ -85,8 +85,8 @@ async def all_succeed(runs: list[AsyncRun], within_s: float) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("queues", ["classic", "quorum"])
 async def test_installation_works_on_rabbitmq_4(tmp_path: Path, amqp4_url: str, queues: str) -> None:
-    async with fleet_at(tmp_path, f"{amqp4_url}?queues={queues}") as (_, client):
-        await all_succeed(await submitted(client, 20), 60)
+    async with run_installation(tmp_path, f"{amqp4_url}?queues={queues}") as (_, client):
+        await all_succeed(await submit_runs(client, 20), 60)
 
 
 async def test_endlessly_requeued_message_is_dead_lettered(amqp4_url: str) -> None:
@@ -94,18 +94,18 @@ async def test_endlessly_requeued_message_is_dead_lettered(amqp4_url: str) -> No
     try:
         dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=1)
         jobs = await broker.subscribe([JOBS], prefetch=1)
-        await broker.publish(order("again"))
-        givings = asyncio.create_task(give_back_for_ever(jobs))
+        await broker.publish(make_message("again"))
+        requeuing = asyncio.create_task(requeue_forever(jobs))
         async with asyncio.timeout(30):
             [found] = await dead_letters.receive(1)
         assert found.body == b"again"
-        givings.cancel()
-        await asyncio.wait([givings])
+        requeuing.cancel()
+        await asyncio.wait([requeuing])
     finally:
         await broker.close()
 
 
-async def give_back_for_ever(subscription: Subscription) -> None:
+async def requeue_forever(subscription: Subscription) -> None:
     while True:
         await subscription.requeue(await subscription.receive(1))
 
@@ -120,7 +120,7 @@ def rabbitmq_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rabbi
         yield made
 
 
-def order(text: str) -> Message:
+def make_message(text: str) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
@@ -140,7 +140,7 @@ async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbi
             if stop.is_set():
                 return
             try:
-                await broker.publish(order(f"{name}.{number}"))
+                await broker.publish(make_message(f"{name}.{number}"))
             except BrokerUnavailableError:
                 await asyncio.sleep(0.05)
                 continue
@@ -185,15 +185,15 @@ async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbi
 
 @pytest.mark.slow
 async def test_installation_on_cluster_survives_node_failure(rabbitmq_cluster: RabbitMQCluster, tmp_path: Path) -> None:
-    async with fleet_at(tmp_path, f"{rabbitmq_cluster.url}?queues=quorum") as (_, client):
-        await all_succeed(await submitted(client, 20), 90)
-        running = await submitted(client, 50)
+    async with run_installation(tmp_path, f"{rabbitmq_cluster.url}?queues=quorum") as (_, client):
+        await all_succeed(await submit_runs(client, 20), 90)
+        running = await submit_runs(client, 50)
         victim = rabbitmq_cluster.nodes[2]
         await asyncio.to_thread(victim.kill)
         began_s = time.monotonic()
-        await all_succeed(await submitted(client, 1), 30)
+        await all_succeed(await submit_runs(client, 1), 30)
         print(f"a new run was done {time.monotonic() - began_s:.1f} s after the node was killed")  # noqa: T201
         await all_succeed(running, 60)
         await asyncio.to_thread(victim.start)
         await asyncio.to_thread(rabbitmq_cluster.wait_for_all_nodes)
-        await all_succeed(await submitted(client, 20), 60)
+        await all_succeed(await submit_runs(client, 20), 60)

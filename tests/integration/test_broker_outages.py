@@ -33,15 +33,15 @@ pytestmark = pytest.mark.rabbitmq
 JOBS = get_dispatch_queue("job")
 _numbers = itertools.count()
 
-AGAIN_S = 30.0
+RECOVERY_S = 30.0
 """The time allowed for recovery. An idle machine needs 15 s, but test machines are rarely idle."""
 
 
-def order(text: str) -> Message:
+def make_message(text: str) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def take_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> None:
+async def receive_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> None:
     seen: set[str] = set()
     async with asyncio.timeout(within_s):
         while not seen >= set(wanted):
@@ -51,7 +51,7 @@ async def take_until(subscription: Subscription, *wanted: str, within_s: float =
 
 
 async def publish_until_taken(broker: RabbitMQBroker, text: str, within_s: float = 30) -> None:
-    await retry_until_success(lambda: broker.publish(order(text)), BrokerUnavailableError, timeout_s=within_s)
+    await retry_until_success(lambda: broker.publish(make_message(text)), BrokerUnavailableError, timeout_s=within_s)
 
 
 def _has_noticed_outage(fleet: LocalInstallation, since: int) -> bool:
@@ -92,8 +92,8 @@ def through(proxy: FaultyProxy, rabbitmq: RabbitMQNode, url: str) -> str:
 async def test_silent_partition_is_detected_within_20_s_and_recovers_within_10_s(rabbitmq, amqp_url, proxy, directions):
     async with connected(through(proxy, rabbitmq, amqp_url)) as broker:
         jobs = await broker.subscribe([JOBS], prefetch=10)
-        await broker.publish(order("before"))
-        await take_until(jobs, "before")
+        await broker.publish(make_message("before"))
+        await receive_until(jobs, "before")
         proxy.cut(*directions)
 
         async def noticed() -> bool:
@@ -103,7 +103,7 @@ async def test_silent_partition_is_detected_within_20_s_and_recovers_within_10_s
         proxy.heal()
         began_s = time.monotonic()
         await publish_until_taken(broker, "after")
-        await take_until(jobs, "after")
+        await receive_until(jobs, "after")
         assert time.monotonic() - began_s < 10
 
 
@@ -115,8 +115,8 @@ async def test_consumer_is_restored_after_repeated_connection_resets(rabbitmq, a
             await asyncio.sleep(number % 10 * 0.005)  # From immediately until well after the connection is established.
             proxy.reset()
             if number % 10 == 9:
-                await direct.publish(order(f"after {number}"))
-                await take_until(jobs, f"after {number}", within_s=15)
+                await direct.publish(make_message(f"after {number}"))
+                await receive_until(jobs, f"after {number}", within_s=15)
 
 
 async def test_slow_network_is_not_treated_as_outage(rabbitmq, amqp_url, proxy):
@@ -124,8 +124,8 @@ async def test_slow_network_is_not_treated_as_outage(rabbitmq, amqp_url, proxy):
         jobs = await broker.subscribe([JOBS], prefetch=10)
         proxy.delay_s = 0.3
         with capture_logs() as logs:
-            await asyncio.gather(*(broker.publish(order(text)) for text in "abc"))
-            await take_until(jobs, *"abc")
+            await asyncio.gather(*(broker.publish(make_message(text)) for text in "abc"))
+            await receive_until(jobs, *"abc")
         assert logs == []
 
 
@@ -138,7 +138,7 @@ async def test_consumer_is_notified_when_its_queue_is_deleted(amqp_url):
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.queue_delete(JOBS.name)
         await publish_until_taken(broker, "again")
-        await take_until(jobs, "again")
+        await receive_until(jobs, "again")
         assert JOBS.name in lost
 
 
@@ -147,8 +147,8 @@ async def test_deleted_binding_or_exchange_is_restored_without_losing_queue(amqp
     lost: list[str] = []
     async with connected(amqp_url) as broker, connected(amqp_url) as sender:
         jobs = await broker.subscribe([JOBS], prefetch=10, on_queue_lost=lost.append)
-        await sender.publish(order("before"))
-        await take_until(jobs, "before")
+        await sender.publish(make_message("before"))
+        await receive_until(jobs, "before")
         lost.clear()
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             if what == "exchange":
@@ -157,7 +157,7 @@ async def test_deleted_binding_or_exchange_is_restored_without_losing_queue(amqp
                 await (await channel.get_queue(JOBS.name)).unbind(DISPATCH_EXCHANGE, "job")
         began_s = time.monotonic()
         await publish_until_taken(sender, "after")
-        await take_until(jobs, "after")
+        await receive_until(jobs, "after")
         assert time.monotonic() - began_s < 10
         assert lost == []
 
@@ -173,8 +173,8 @@ async def test_conflicting_queue_is_reported_and_usable_once_fixed(amqp_url):
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.queue_delete(JOBS.name)
         jobs = await broker.subscribe([JOBS], prefetch=10)
-        await broker.publish(order("right"))
-        await take_until(jobs, "right")
+        await broker.publish(make_message("right"))
+        await receive_until(jobs, "right")
 
 
 # ── a full installation ─────────────────────────────────────────────────────────────────────────────────────────
@@ -198,7 +198,7 @@ JOB = {"workflow": "jobs", "tasks": {"true": {"job": {"argv": ["true"]}}}}
 
 
 @asynccontextmanager
-async def fleet_of_one(directory: Path, *, slots: int = 50) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
+async def run_installation(directory: Path, *, slots: int = 50) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
     """Run an installation with one Python function worker."""
     fleet = LocalInstallation(directory, database="sqlite")
     await asyncio.to_thread(fleet.__enter__)
@@ -207,20 +207,20 @@ async def fleet_of_one(directory: Path, *, slots: int = 50) -> AsyncIterator[tup
         fleet.start("scheduler", "gateway")
         fleet.run("calls", [sys.executable, str(directory / "calls.py")], WARRENER_SLOTS=str(slots))
         async with AsyncClient(f"unix:{fleet.state}/gateway.sock", token="") as client:
-            await (await submitted(client)).wait(60)
+            await (await submit_run(client)).wait(60)
             yield fleet, client
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
 
 
-async def submitted(client: AsyncClient, workflow: dict[str, object] = CALL) -> AsyncRun:
+async def submit_run(client: AsyncClient, workflow: dict[str, object] = CALL) -> AsyncRun:
     return await retry_until_success(lambda: client.submit(workflow), GatewayUnavailableError)
 
 
-async def flow_again_s(client: AsyncClient) -> float:
+async def measure_recovery_s(client: AsyncClient) -> float:
     """Submit a run, and return the seconds until it succeeds."""
     began_s = time.monotonic()
-    assert (await (await submitted(client)).wait(60)).state == "succeeded"
+    assert (await (await submit_run(client)).wait(60)).state == "succeeded"
     return time.monotonic() - began_s
 
 
@@ -236,7 +236,7 @@ async def submit_many(client: AsyncClient, count: int) -> list[AsyncRun]:
 
 @pytest.mark.slow
 async def test_installation_recovers_after_broker_is_killed_stopped_or_frozen(tmp_path: Path) -> None:
-    async with fleet_of_one(tmp_path) as (fleet, client):
+    async with run_installation(tmp_path) as (fleet, client):
         node = fleet.rabbitmq
         for error in ("killed", "stopped", "frozen"):
             len_before = len(fleet.read_log("scheduler"))
@@ -250,34 +250,34 @@ async def test_installation_recovers_after_broker_is_killed_stopped_or_frozen(tm
                 node.unpause()
             else:
                 await asyncio.to_thread(node.start)
-            took_s = await flow_again_s(client)
+            took_s = await measure_recovery_s(client)
             print(f"{error}: flow again after {took_s:.1f} s")  # noqa: T201
-            assert took_s < AGAIN_S
+            assert took_s < RECOVERY_S
             await all_succeed(during, 30)
 
 
 @pytest.mark.slow
 async def test_installation_survives_broker_data_loss(tmp_path: Path) -> None:
-    async with fleet_of_one(tmp_path, slots=4) as (fleet, client):
+    async with run_installation(tmp_path, slots=4) as (fleet, client):
         before = await submit_many(client, 100)
         await asyncio.to_thread(fleet.rabbitmq.kill)
         shutil.rmtree(fleet.rabbitmq.directory / "data")
         await asyncio.to_thread(fleet.rabbitmq.start)
-        took_s = await flow_again_s(client)
+        took_s = await measure_recovery_s(client)
         print(f"wiped: flow again after {took_s:.1f} s")  # noqa: T201
-        assert took_s < AGAIN_S
+        assert took_s < RECOVERY_S
         await all_succeed(before, 50)  # Less than the dispatch timeout of 60 s.
 
 
 @pytest.mark.slow
 async def test_partitioned_worker_is_used_again_after_partition_heals(tmp_path: Path) -> None:
-    async with fleet_of_one(tmp_path) as (fleet, client), FaultyProxy(fleet.rabbitmq.port) as proxy:
+    async with run_installation(tmp_path) as (fleet, client), FaultyProxy(fleet.rabbitmq.port) as proxy:
         url = fleet.rabbitmq.url.replace(f":{fleet.rabbitmq.port}/", f":{proxy.port}/")
         fleet.run("job_submission", [sys.executable, "-m", "warrener_services.job_submission"], WARRENER_BROKER=url)
-        await (await submitted(client, JOB)).wait(60)
+        await (await submit_run(client, JOB)).wait(60)
         proxy.cut()
-        waiting = [await submitted(client, JOB) for _ in range(20)]
-        assert await flow_again_s(client) < 5  # The other services are not affected.
+        waiting = [await submit_run(client, JOB) for _ in range(20)]
+        assert await measure_recovery_s(client) < 5  # The other services are not affected.
 
         async def noticed() -> bool:
             return "broker unreachable" in fleet.read_log("job_submission")

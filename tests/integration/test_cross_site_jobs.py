@@ -41,18 +41,18 @@ class TwoSites:
         then: A hook that receives each step's name and response, and returns the response to use.
     """
 
-    def __init__(self, directory: Path, way: FaultyProxy, stack: AsyncExitStack) -> None:
-        self.way, self._stack, self._directory = way, stack, directory / "west"
+    def __init__(self, directory: Path, proxy: FaultyProxy, stack: AsyncExitStack) -> None:
+        self.proxy, self._stack, self._directory = proxy, stack, directory / "west"
         self.east = JobExecutorHarness(directory)
         self.run, self.id = self.east.run_dir, get_site_dir_id(self.east.site.root)
         self.run.mkdir(parents=True)
         known = shutil.copytree(get_shared_sshd().client, self._directory / "ssh") / "known_hosts"
-        known.write_text(known.read_text().replace(str(get_shared_sshd().port), str(way.port), 1))
+        known.write_text(known.read_text().replace(str(get_shared_sshd().port), str(proxy.port), 1))
         self.steps: list[str] = []
         self.then: Callable[[str, Any], Any] = lambda _, answer: answer
 
     def settings(self, **more: Any) -> Settings:
-        text = {"other_sites": f"east=ssh://127.0.0.1:{self.way.port}{self.east.site.root}", **more}
+        text = {"other_sites": f"east=ssh://127.0.0.1:{self.proxy.port}{self.east.site.root}", **more}
         return Settings(state=self._directory, other_sites_python=sys.executable, target_python=sys.executable, **text)
 
     async def west(self, **more: Any) -> JobExecutorHarness:
@@ -62,7 +62,7 @@ class TwoSites:
         worker.executor = await self._stack.enter_async_context(open_executor(provider, target))
         return worker
 
-    def left(self, west: JobExecutorHarness) -> list[Path]:
+    def list_leftovers(self, west: JobExecutorHarness) -> list[Path]:
         return [
             *west.site.work_dir.iterdir(),
             *self.east.site.work_dir.iterdir(),
@@ -80,8 +80,8 @@ class TwoSites:
 
 @pytest.fixture
 async def sites(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[TwoSites]:
-    async with FaultyProxy(sshd.port) as way, AsyncExitStack() as stack:
-        sites, step = TwoSites(tmp_path, way, stack), RemoteSiteClient.run_step
+    async with FaultyProxy(sshd.port) as proxy, AsyncExitStack() as stack:
+        sites, step = TwoSites(tmp_path, proxy, stack), RemoteSiteClient.run_step
 
         async def watched(site: RemoteSiteClient, name: str, cross_site_job: CrossSiteJob, *given: Any) -> Any:
             answer = await step(site, name, cross_site_job, *given)
@@ -98,7 +98,7 @@ async def test_only_missing_files_are_transferred_and_work_directories_are_remov
 ) -> None:
     (sites.run / "data").mkdir()
     (sites.run / "data/words").write_text("b\na\n")
-    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.way.port}{tmp_path}/third" if behind_ssh else "")
+    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
     for attempt, script in enumerate(["sort data/words > data/sorted", "touch data/empty"], 1):
         cross_site_job = sites.make_cross_site_job(west, script, inputs=["data"], outputs=["data"], attempt=attempt)
         cross_site_job.dispatch = cross_site_job.dispatch.model_copy(update={"iteration": attempt})
@@ -107,7 +107,7 @@ async def test_only_missing_files_are_transferred_and_work_directories_are_remov
     left = {file.name: file.read_text() for file in sites.run.glob("data/*")}
     assert left == {"words": "b\na\n", "sorted": "a\nb\n", "empty": ""}
     assert (sites.steps.count("read"), sites.steps.count("write")) == (1, 2)
-    await wait_until(lambda: not sites.left(west))
+    await wait_until(lambda: not sites.list_leftovers(west))
 
 
 async def test_next_attempt_at_other_site_sees_original_inputs(sites: TwoSites) -> None:
@@ -128,7 +128,7 @@ async def test_transfers_resume_after_disconnects_in_both_directions(sites: TwoS
 
     def cut(name: str, answer: Any) -> Any:
         if name in ("read", "write") and sites.steps.count(name) == 3:
-            sites.way.reset()
+            sites.proxy.reset()
         return answer
 
     sites.then = cut
@@ -156,10 +156,10 @@ async def test_restarted_worker_delivers_outputs_unless_later_attempt_started(
     cross_site_job = sites.make_cross_site_job(
         west, "echo old > out; while [ ! -e go ]; do sleep 0.02; done", outputs=["out"]
     )
-    performing = asyncio.create_task(west.executor.execute(cross_site_job))
+    execution = asyncio.create_task(west.executor.execute(cross_site_job))
     (out,) = await wait_until(lambda: list(west.site.work_dir.glob("*/files/out")))
-    performing.cancel()
-    await asyncio.wait({performing})
+    execution.cancel()
+    await asyncio.wait({execution})
     out.with_name("go").touch()
     west = await sites.west()
     (found,) = await west.executor.recover()
@@ -179,12 +179,12 @@ async def test_job_waits_for_run_site_until_timeout(sites: TwoSites) -> None:
     failed = await west.expect_failure(sites.make_cross_site_job(west, "touch out", outputs=["out"], timeout_s=0.1))
     assert (failed.cause, root.exists()) == (FailureCause.LOST, False)
     cross_site_job = sites.make_cross_site_job(west, "touch out", outputs=["out"], attempt=2)
-    performing = asyncio.create_task(west.executor.execute(cross_site_job))
+    execution = asyncio.create_task(west.executor.execute(cross_site_job))
     await wait_until(
         lambda: cross_site_job.progress and cross_site_job.progress.message.startswith("waiting for site east")
     )
     unavailable.rename(root)
-    await performing
+    await execution
     assert (sites.run / "out").exists()
 
 
@@ -243,42 +243,42 @@ async def test_unconfirmed_output_move_is_awaited_or_rolled_back(sites: TwoSites
         unmount,
         sites.make_cross_site_job(west, "printf b >> f", inputs=["f"], outputs=["f"], timeout_s=0),
     )
-    performing = asyncio.create_task(west.executor.execute(cross_site_job))
+    execution = asyncio.create_task(west.executor.execute(cross_site_job))
     await wait_until(
-        lambda: performing.done() or (cross_site_job.progress and "OTHER_SITES" in cross_site_job.progress.message)
+        lambda: execution.done() or (cross_site_job.progress and "OTHER_SITES" in cross_site_job.progress.message)
     )
-    assert not performing.done()
+    assert not execution.done()
     if cancelled:
         cross_site_job.stop_reason = "cancelled"
-        performing.cancel()
-        await asyncio.wait({performing})
+        execution.cancel()
+        await asyncio.wait({execution})
     id_file.write_text(sites.id)
-    await asyncio.wait({performing})
+    await asyncio.wait({execution})
     await west.executor.clean_up(cross_site_job.ref)
-    await wait_until(lambda: not sites.left(west))
+    await wait_until(lambda: not sites.list_leftovers(west))
     assert (sites.run / "f").read_text() == ("a" if cancelled else "ab")
 
 
 async def test_restarted_worker_cleans_up_job_that_never_started(sites: TwoSites) -> None:
     (sites.run / "in").write_text("x")
     west = await sites.west()
-    performing = asyncio.create_task(west.executor.execute(sites.make_cross_site_job(west, "true", inputs=["in"])))
-    sites.then = lambda name, answer: (name == "read" and performing.cancel(), answer)[1]
-    await asyncio.wait({performing})
-    assert len(sites.left(west)) == 3
+    execution = asyncio.create_task(west.executor.execute(sites.make_cross_site_job(west, "true", inputs=["in"])))
+    sites.then = lambda name, answer: (name == "read" and execution.cancel(), answer)[1]
+    await asyncio.wait({execution})
+    assert len(sites.list_leftovers(west)) == 3
     await (await sites.west()).executor.recover()
-    await wait_until(lambda: not sites.left(west))
+    await wait_until(lambda: not sites.list_leftovers(west))
 
 
 async def test_unresponsive_site_makes_attempt_lost(sites: TwoSites, monkeypatch: pytest.MonkeyPatch) -> None:
     def silence(_: str, answer: Any) -> Any:
         monkeypatch.setattr("warrener_plugins.hpc.remote.site_client.PROBE_INTERVAL_S", 0.1)
-        sites.way.cut()
+        sites.proxy.cut()
         return answer
 
     sites.then, west = silence, await sites.west()
     failed = await west.expect_failure(sites.make_cross_site_job(west, "touch out", outputs=["out"], timeout_s=0))
-    sites.way.heal()
+    sites.proxy.heal()
     assert (failed.cause, "did not respond" in str(failed)) == (FailureCause.LOST, True)
 
 
@@ -316,15 +316,15 @@ async def test_cross_site_job_receives_code_package_with_inputs(
     (tmp_path / "code/bin/go").touch(0o700)
     (tmp_path / "code/bin/go").write_text("cp in out")
     (sites.run / "in").write_text("words")
-    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.way.port}{tmp_path}/third" if behind_ssh else "")
-    packed = build_package(tmp_path / "code")
+    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
+    package = build_package(tmp_path / "code")
     west.site.packages_dir.mkdir(parents=True)
-    (west.site.packages_dir / packed.digest).write_bytes(packed.content)
+    (west.site.packages_dir / package.digest).write_bytes(package.content)
     await west.executor.execute(
-        sites.make_cross_site_job(west, "bin/go", inputs=["in"], outputs=["out"], code=packed.digest)
+        sites.make_cross_site_job(west, "bin/go", inputs=["in"], outputs=["out"], code=package.digest)
     )
     assert (sites.run / "out").read_text() == "words"
     if behind_ssh:
         assert "declare the job's `inputs`" in str(
-            await west.expect_failure(west.make_assignment(attempt=2, code=packed.digest))
+            await west.expect_failure(west.make_assignment(attempt=2, code=package.digest))
         )

@@ -71,10 +71,10 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
     return run
 
 
-async def poll_and_store(watch: DelayMonitor, store: SqlStore, **later: float) -> list[tuple[str, str, bool]]:
+async def poll_and_store(monitor: DelayMonitor, store: SqlStore, **later: float) -> list[tuple[str, str, bool]]:
     """Poll the monitor and store the new alerts, as the alert processor does."""
     now = NOW + timedelta(**later)
-    found = await watch.poll(now)
+    found = await monitor.poll(now)
 
     def keep(tx: Transaction) -> None:
         tx.write(ChangeSet(alerts=[(alert, at) for alert, at in found if not alert.resolved]))
@@ -84,27 +84,27 @@ async def poll_and_store(watch: DelayMonitor, store: SqlStore, **later: float) -
     return [(alert.kind, alert.subject, alert.resolved) for alert, _ in found if alert.kind != AlertKind.BACKLOG]
 
 
-def watching(store: SqlStore, backlog: int = 99) -> DelayMonitor:
+def make_monitor(store: SqlStore, backlog: int = 99) -> DelayMonitor:
     return DelayMonitor(store, lambda: DelayThresholds(backlog, timedelta(hours=1)))
 
 
 async def test_missed_deadline_is_reported_once(store: SqlStore) -> None:
     run = await add(store, 2, deadline_at=NOW + timedelta(minutes=1))
-    watch = watching(store)
+    monitor = make_monitor(store)
 
-    assert await poll_and_store(watch, store, seconds=50) == []
+    assert await poll_and_store(monitor, store, seconds=50) == []
     late = [(AlertKind.DEADLINE_MISSED, f"{run}/t{n}", False) for n in range(2)]
-    assert await poll_and_store(watch, store, seconds=60) == late
-    assert await poll_and_store(watch, store, seconds=65) == []
+    assert await poll_and_store(monitor, store, seconds=60) == late
+    assert await poll_and_store(monitor, store, seconds=65) == []
 
 
 async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) -> None:
     run = await add(store, 1)
-    watch = watching(store)
+    monitor = make_monitor(store)
 
-    assert await poll_and_store(watch, store, minutes=59) == []
-    assert await poll_and_store(watch, store, minutes=61) == [(AlertKind.RUN_STUCK, run, False)]
-    assert await poll_and_store(watch, store, minutes=63) == []
+    assert await poll_and_store(monitor, store, minutes=59) == []
+    assert await poll_and_store(monitor, store, minutes=61) == [(AlertKind.RUN_STUCK, run, False)]
+    assert await poll_and_store(monitor, store, minutes=63) == []
 
     def move(tx: Transaction) -> None:
         (row,) = tx.tasks.list_by_run(run)
@@ -112,7 +112,7 @@ async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) ->
         tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, row.state, row.attempt)])))
 
     await store.transact(move)
-    assert await poll_and_store(watch, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
+    assert await poll_and_store(monitor, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
 
 
 async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
@@ -120,9 +120,9 @@ async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
 ) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.delays._PAGE_SIZE", 2)
     runs = [await add(store, 1) for _ in range(5)]
-    watch = watching(store)
+    monitor = make_monitor(store)
 
-    reported = [found for n in range(8) for found in await poll_and_store(watch, store, minutes=61 + n)]
+    reported = [found for n in range(8) for found in await poll_and_store(monitor, store, minutes=61 + n)]
     assert sorted(reported) == sorted((AlertKind.RUN_STUCK, run, False) for run in runs)
 
     def move(tx: Transaction) -> None:
@@ -131,16 +131,16 @@ async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
         tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, row.state, row.attempt)])))
 
     await store.transact(move)
-    reported = [found for n in range(3) for found in await poll_and_store(watch, store, minutes=71 + n)]
+    reported = [found for n in range(3) for found in await poll_and_store(monitor, store, minutes=71 + n)]
     assert (AlertKind.RUN_STUCK, runs[-1], True) in reported
 
 
 async def test_backlog_alert_repeats_periodically_and_resolves_at_half_threshold(store: SqlStore) -> None:
     run = await add(store, 10)
-    watch = watching(store, backlog=9)
+    monitor = make_monitor(store, backlog=9)
 
     async def reported(**later: float) -> list[bool]:
-        return [alert.resolved for alert, _ in await watch.poll(NOW + timedelta(**later)) if alert.kind == "backlog"]
+        return [alert.resolved for alert, _ in await monitor.poll(NOW + timedelta(**later)) if alert.kind == "backlog"]
 
     assert await reported(seconds=0) == [False]
     assert await reported(seconds=5) == []
@@ -161,8 +161,8 @@ async def test_predicted_deadline_miss_is_reported_once_and_resolves_with_run(st
     run = await add(
         store, 3, deadline_at=NOW + timedelta(minutes=9), policy=parse_policy('{"expected_duration_s":600}')
     )
-    watch = watching(store)
-    assert await poll_and_store(watch, store) == [("deadline-at-risk", run, False)]
-    assert await poll_and_store(watch, store, minutes=1) == []
+    monitor = make_monitor(store)
+    assert await poll_and_store(monitor, store) == [("deadline-at-risk", run, False)]
+    assert await poll_and_store(monitor, store, minutes=1) == []
     await set_run_state(store, run, "succeeded")
-    assert await poll_and_store(watch, store, minutes=2) == [("deadline-at-risk", run, True)]
+    assert await poll_and_store(monitor, store, minutes=2) == [("deadline-at-risk", run, True)]

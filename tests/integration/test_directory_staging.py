@@ -93,7 +93,7 @@ class StagingTestbed:
 
 
 @pytest.fixture
-async def world(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> AsyncIterator[StagingTestbed]:
+async def testbed(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> AsyncIterator[StagingTestbed]:
     client = tmp_path / "client"
     shutil.copytree(sshd.client, client)
     shutil.copy(other_sshd.client / "id_ed25519", client / "id_other")
@@ -105,102 +105,104 @@ async def world(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> Async
     await world.transfers.close()
 
 
-WAYS = ["file", "one", "two"]
+LOCATIONS = ["file", "one", "two"]
 
 
-@pytest.mark.parametrize("way", WAYS)
-async def test_directory_is_staged_in_and_out_completely(world: StagingTestbed, way: str) -> None:
-    write(world.places[way] / "data", TREE)
-    output = await world.stage(f"{world.urls[way]}/data/", "in/data/")
-    assert read(world.run) == {f"in/data/{name}": data for name, data in TREE.items()}
+@pytest.mark.parametrize("way", LOCATIONS)
+async def test_directory_is_staged_in_and_out_completely(testbed: StagingTestbed, way: str) -> None:
+    write(testbed.places[way] / "data", TREE)
+    output = await testbed.stage(f"{testbed.urls[way]}/data/", "in/data/")
+    assert read(testbed.run) == {f"in/data/{name}": data for name, data in TREE.items()}
     assert [file["path"] for file in output["files"]] == [f"in/data/{name}" for name in sorted(TREE)]
     assert output["files"][0]["sha256"] == hashlib.sha256(b"a").hexdigest()
-    assert "4 files, 70.0 kB" in world.printed[0]
+    assert "4 files, 70.0 kB" in testbed.printed[0]
 
-    await world.stage("in/data/", f"{world.urls[way]}/new/results/")
-    assert read(world.places[way] / "new") == {f"results/{name}": data for name, data in TREE.items()}
-
-
-@pytest.mark.parametrize("way", WAYS)
-async def test_empty_directory_is_staged(world: StagingTestbed, way: str) -> None:
-    (world.places[way] / "data").mkdir()
-    assert (await world.stage(f"{world.urls[way]}/data/", "in/"))["files"] == []
-    await world.stage("in/", f"{world.urls[way]}/back/")
-    assert (world.places[way] / "back").is_dir()
+    await testbed.stage("in/data/", f"{testbed.urls[way]}/new/results/")
+    assert read(testbed.places[way] / "new") == {f"results/{name}": data for name, data in TREE.items()}
 
 
-@pytest.mark.parametrize("way", WAYS)
-async def test_glob_stages_only_matching_files(world: StagingTestbed, way: str) -> None:
-    write(world.places[way], {"2026-01/a.csv": b"1", "2026-01/a.txt": b"2", "2026-02/a.csv": b"3", "2025/a.csv": b"4"})
-    await world.stage(f"{world.urls[way]}/2026-*/*.csv", "in/")
-    assert read(world.run) == {"in/2026-01/a.csv": b"1", "in/2026-02/a.csv": b"3"}
+@pytest.mark.parametrize("way", LOCATIONS)
+async def test_empty_directory_is_staged(testbed: StagingTestbed, way: str) -> None:
+    (testbed.places[way] / "data").mkdir()
+    assert (await testbed.stage(f"{testbed.urls[way]}/data/", "in/"))["files"] == []
+    await testbed.stage("in/", f"{testbed.urls[way]}/back/")
+    assert (testbed.places[way] / "back").is_dir()
+
+
+@pytest.mark.parametrize("way", LOCATIONS)
+async def test_glob_stages_only_matching_files(testbed: StagingTestbed, way: str) -> None:
+    write(
+        testbed.places[way], {"2026-01/a.csv": b"1", "2026-01/a.txt": b"2", "2026-02/a.csv": b"3", "2025/a.csv": b"4"}
+    )
+    await testbed.stage(f"{testbed.urls[way]}/2026-*/*.csv", "in/")
+    assert read(testbed.run) == {"in/2026-01/a.csv": b"1", "in/2026-02/a.csv": b"3"}
     with pytest.raises(TaskFailedError, match="no file matches the pattern"):
-        await world.stage(f"{world.urls[way]}/2027-*/", "in/")
+        await testbed.stage(f"{testbed.urls[way]}/2027-*/", "in/")
 
 
-@pytest.mark.parametrize("way", WAYS)
-async def test_existing_files_are_replaced_only_if_different(world: StagingTestbed, way: str) -> None:
-    write(world.run / "out", {"a": b"new", "b": b"same", "deep/c": b"c"})
-    write(world.places[way] / "out", {"a": b"old", "b": b"same", "mine": b"mine"})
-    before = (world.places[way] / "out/b").stat().st_ino
-    await world.stage("out/", f"{world.urls[way]}/out/")
-    assert read(world.places[way]) == {"out/a": b"new", "out/b": b"same", "out/deep/c": b"c", "out/mine": b"mine"}
+@pytest.mark.parametrize("way", LOCATIONS)
+async def test_existing_files_are_replaced_only_if_different(testbed: StagingTestbed, way: str) -> None:
+    write(testbed.run / "out", {"a": b"new", "b": b"same", "deep/c": b"c"})
+    write(testbed.places[way] / "out", {"a": b"old", "b": b"same", "mine": b"mine"})
+    before = (testbed.places[way] / "out/b").stat().st_ino
+    await testbed.stage("out/", f"{testbed.urls[way]}/out/")
+    assert read(testbed.places[way]) == {"out/a": b"new", "out/b": b"same", "out/deep/c": b"c", "out/mine": b"mine"}
     if way != "two":  # That host cannot compute checksums.
-        assert (world.places[way] / "out/b").stat().st_ino == before
-    assert [path.name for path in world.places[way].iterdir()] == ["out"]
+        assert (testbed.places[way] / "out/b").stat().st_ino == before
+    assert [path.name for path in testbed.places[way].iterdir()] == ["out"]
 
 
 @pytest.mark.parametrize("way", ["one two", "two one", "one one", "file one", "one file"])
-async def test_files_and_directories_are_copied_between_hosts(world: StagingTestbed, way: str) -> None:
+async def test_files_and_directories_are_copied_between_hosts(testbed: StagingTestbed, way: str) -> None:
     start, end = way.split()
-    write(world.places[start] / "data", TREE)
-    await world.stage(f"{world.urls[start]}/data/", f"{world.urls[end]}/copy/")
-    assert read(world.places[end] / "copy") == TREE
-    url = f"{world.urls[end]}/table.csv"
-    output = await world.stage(f"{world.urls[start]}/data/a.csv", url, sha256=hashlib.sha256(b"a").hexdigest())
+    write(testbed.places[start] / "data", TREE)
+    await testbed.stage(f"{testbed.urls[start]}/data/", f"{testbed.urls[end]}/copy/")
+    assert read(testbed.places[end] / "copy") == TREE
+    url = f"{testbed.urls[end]}/table.csv"
+    output = await testbed.stage(f"{testbed.urls[start]}/data/a.csv", url, sha256=hashlib.sha256(b"a").hexdigest())
     assert output["files"] == [{"url": url, "size_bytes": 1, "sha256": hashlib.sha256(b"a").hexdigest()}]
     with pytest.raises(TaskFailedError, match="was expected"):
-        await world.stage(f"{world.urls[start]}/data/a.csv", f"{world.urls[end]}/bad", sha256="0" * 64)
-    names = {path.name for path in world.places[end].iterdir()}
+        await testbed.stage(f"{testbed.urls[start]}/data/a.csv", f"{testbed.urls[end]}/bad", sha256="0" * 64)
+    names = {path.name for path in testbed.places[end].iterdir()}
     assert names - {"data"} == {"copy", "table.csv"}
-    assert not read(world.run)
+    assert not read(testbed.run)
 
 
-async def test_symlink_in_place_of_run_directory_is_not_followed(world: StagingTestbed, tmp_path: Path) -> None:
-    write(world.places["file"], {"data/a": b"a"})
-    world.run.rmdir()
-    world.run.symlink_to(tmp_path / "one")
-    for source, to in ((f"{world.urls['file']}/data/", "in/"), ("in/", f"{world.urls['file']}/out/")):
+async def test_symlink_in_place_of_run_directory_is_not_followed(testbed: StagingTestbed, tmp_path: Path) -> None:
+    write(testbed.places["file"], {"data/a": b"a"})
+    testbed.run.rmdir()
+    testbed.run.symlink_to(tmp_path / "one")
+    for source, to in ((f"{testbed.urls['file']}/data/", "in/"), ("in/", f"{testbed.urls['file']}/out/")):
         with pytest.raises(TaskFailedError, match="symbolic link") as failed:
-            await world.stage(source, to)
+            await testbed.stage(source, to)
         assert failed.value.cause is FailureCause.REJECTED
     assert not read(tmp_path / "one")
 
 
-@pytest.mark.parametrize("way", WAYS)
-async def test_symlinks_fifos_and_invalid_names_are_rejected_before_transfer(world: StagingTestbed, way: str) -> None:
-    write(world.places[way] / "data", TREE)
-    (world.places[way] / "data/link").symlink_to("/etc")
+@pytest.mark.parametrize("way", LOCATIONS)
+async def test_symlinks_fifos_and_invalid_names_are_rejected_before_transfer(testbed: StagingTestbed, way: str) -> None:
+    write(testbed.places[way] / "data", TREE)
+    (testbed.places[way] / "data/link").symlink_to("/etc")
     with pytest.raises(TaskFailedError, match="symbolic link 'link'") as failed:
-        await world.stage(f"{world.urls[way]}/data/", "in/")
+        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
     assert failed.value.cause is FailureCause.REJECTED
-    (world.places[way] / "data/link").unlink()
-    os.mkfifo(world.places[way] / "data/pipe")
+    (testbed.places[way] / "data/link").unlink()
+    os.mkfifo(testbed.places[way] / "data/pipe")
     with pytest.raises(TaskFailedError, match="pipe"):
-        await world.stage(f"{world.urls[way]}/data/", "in/")
-    (world.places[way] / "data/pipe").unlink()
-    (world.places[way] / "data" / os.fsdecode(b"caf\xe9")).touch()
+        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
+    (testbed.places[way] / "data/pipe").unlink()
+    (testbed.places[way] / "data" / os.fsdecode(b"caf\xe9")).touch()
     with pytest.raises(TaskFailedError, match="not plain text"):
-        await world.stage(f"{world.urls[way]}/data/", "in/")
-    assert not read(world.run)
+        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
+    assert not read(testbed.run)
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", LOCATIONS)
 async def test_retry_transfers_only_missing_files(
-    world: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
+    testbed: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write(world.places[way] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
-    transfer = world.transfers.load("file" if way == "file" else "sftp")
+    write(testbed.places[way] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
+    transfer = testbed.transfers.load("file" if way == "file" else "sftp")
     opened, real = [], transfer.open
 
     def cut(location: str):
@@ -211,12 +213,12 @@ async def test_retry_transfers_only_missing_files(
 
     monkeypatch.setattr(type(transfer), "open", lambda _self, location: cut(location))
     with pytest.raises(TaskFailedError, match="the line was cut"):
-        await world.stage(f"{world.urls[way]}/data/", "in/")
-    assert not (world.run / "in").exists()
-    await world.stage(f"{world.urls[way]}/data/", "in/")
-    assert read(world.run / "in") == read(world.places[way] / "data")
+        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
+    assert not (testbed.run / "in").exists()
+    await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
+    assert read(testbed.run / "in") == read(testbed.places[way] / "data")
     assert len(opened) <= 15 + 20 - 7  # At the failure, 14 transfers had started, and 7 of them were still in progress.
-    assert [path.name for path in world.run.iterdir()] == ["in"]
+    assert [path.name for path in testbed.run.iterdir()] == ["in"]
 
 
 async def cut_off(moving: asyncio.Task[object], directory: Path) -> None:
@@ -229,16 +231,16 @@ async def cut_off(moving: asyncio.Task[object], directory: Path) -> None:
 
 @pytest.mark.parametrize("way", ["one run", "run one", "one one", "two one"])
 async def test_large_file_transfer_resumes_after_restart(
-    world: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
+    testbed: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start, end = way.split()
     data = os.urandom(60_000_000)
-    places, urls = {**world.places, "run": world.run}, {**world.urls, "run": "."}
+    places, urls = {**testbed.places, "run": testbed.run}, {**testbed.urls, "run": "."}
     (places[start] / "large").write_bytes(data)
     source, to = f"{urls[start]}/large".removeprefix("./"), f"{urls[end]}/arrived".removeprefix("./")
     more: dict[str, Json] = {"sha256": hashlib.sha256(data).hexdigest()} if end == "run" else {}
     monkeypatch.setattr("asyncssh.SFTPClient.supports_remote_copy", False)
-    await cut_off(asyncio.create_task(world.stage(source, to, **more)), places[end])
+    await cut_off(asyncio.create_task(testbed.stage(source, to, **more)), places[end])
 
     written = []
     for arrival in (IncomingFile, ResumableSftpFile):
@@ -246,7 +248,7 @@ async def test_large_file_transfer_resumes_after_restart(
         monkeypatch.setattr(
             arrival, "write", lambda self, *a, write=write: written.append(len(a[-1])) or write(self, *a)
         )
-    await world.stage(source, to, **more)
+    await testbed.stage(source, to, **more)
     assert (places[end] / "arrived").read_bytes() == data
     assert sum(written) <= len(data) - 25_000_000 + 8 * 1024 * 1024
     assert not list(places[end].glob(".*.part"))
@@ -261,18 +263,18 @@ def counting(write: Callable[..., Any], written: list[int]) -> Callable[..., Any
 
 
 async def test_partial_file_with_wrong_content_does_not_corrupt_large_file(
-    world: StagingTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: StagingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = os.urandom(20_000_000)
-    (world.places["one"] / "large").write_bytes(data)
+    (testbed.places["one"] / "large").write_bytes(data)
     sha256 = hashlib.sha256(data).hexdigest()
     source = SourceFile("large", unread, len(data), sha256=sha256)
-    arrival = IncomingFile(source, confine_path(world.run, "arrived"), staged=False)
+    arrival = IncomingFile(source, confine_path(testbed.run, "arrived"), staged=False)
     arrival.write(os.urandom(5_000_000))
     arrival.close()
-    assert len(read(world.run)) == 1
-    await world.stage(f"{world.urls['one']}/large", "arrived", sha256=sha256)
-    assert read(world.run) == {"arrived": data}
+    assert len(read(testbed.run)) == 1
+    await testbed.stage(f"{testbed.urls['one']}/large", "arrived", sha256=sha256)
+    assert read(testbed.run) == {"arrived": data}
 
 
 def unread(_start: int) -> AsyncIterator[bytes]:
@@ -295,31 +297,31 @@ async def test_free_space_is_checked_before_transfer(
 
 
 async def test_copy_within_one_host_is_done_on_that_host(
-    world: StagingTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: StagingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write(world.places["one"], {"a": os.urandom(100_000)})
+    write(testbed.places["one"], {"a": os.urandom(100_000)})
     monkeypatch.setattr(ResumableSftpFile, "iter_chunks", unread)
-    await world.stage(f"{world.urls['one']}/a", f"{world.urls['one']}/b")
-    assert (world.places["one"] / "b").read_bytes() == (world.places["one"] / "a").read_bytes()
+    await testbed.stage(f"{testbed.urls['one']}/a", f"{testbed.urls['one']}/b")
+    assert (testbed.places["one"] / "b").read_bytes() == (testbed.places["one"] / "a").read_bytes()
 
 
 async def test_task_reports_transferred_bytes_as_progress(
-    world: StagingTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: StagingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.data_staging.executor._PROGRESS_INTERVAL_S", 0.0)
-    write(world.places["one"] / "data", {"a": bytes(3_000_000), "b": bytes(1_000_000)})
-    await world.stage(f"{world.urls['one']}/data/", "in/")
-    assert world.assignment.progress is not None
-    assert (world.assignment.progress.fraction, world.assignment.progress.message) == (1.0, "4.0 MB of 4.0 MB")
+    write(testbed.places["one"] / "data", {"a": bytes(3_000_000), "b": bytes(1_000_000)})
+    await testbed.stage(f"{testbed.urls['one']}/data/", "in/")
+    assert testbed.assignment.progress is not None
+    assert (testbed.assignment.progress.fraction, testbed.assignment.progress.message) == (1.0, "4.0 MB of 4.0 MB")
 
 
 @pytest.mark.parametrize("way", ["one run", "run one"])
-async def test_directory_transfer_resumes_after_disconnect(sshd: SshServer, world: StagingTestbed, way: str) -> None:
+async def test_directory_transfer_resumes_after_disconnect(sshd: SshServer, testbed: StagingTestbed, way: str) -> None:
     start, end = way.split()
-    places, urls = {**world.places, "run": world.run}, {**world.urls, "run": "."}
+    places, urls = {**testbed.places, "run": testbed.run}, {**testbed.urls, "run": "."}
     write(places[start] / "data", {f"{number:03}": os.urandom(50_000) for number in range(300)})
     source, to = f"{urls[start]}/data/".removeprefix("./"), f"{urls[end]}/new/".removeprefix("./")
-    moving = asyncio.create_task(world.stage(source, to))
+    moving = asyncio.create_task(testbed.stage(source, to))
     await wait_until(lambda: len([path for path in places[end].rglob("*") if path.is_file()]) > 30)
     for pid in list_descendants(sshd.process.pid):
         with suppress(OSError):
@@ -329,7 +331,9 @@ async def test_directory_transfer_resumes_after_disconnect(sshd: SshServer, worl
     assert not list(places[end].glob(".*.part"))
 
 
-async def test_file_is_transferred_if_connection_drops_before_it_is_created(world: StagingTestbed, monkeypatch) -> None:
+async def test_file_is_transferred_if_connection_drops_before_it_is_created(
+    testbed: StagingTestbed, monkeypatch
+) -> None:
     opens, cuts = asyncssh.SFTPClient.open, [asyncssh.SFTPConnectionLost("cut")]
 
     def cut_once(session, path, mode, **more):
@@ -338,7 +342,7 @@ async def test_file_is_transferred_if_connection_drops_before_it_is_created(worl
         return opens(session, path, mode, **more)
 
     monkeypatch.setattr(asyncssh.SFTPClient, "open", cut_once)
-    write(world.run, {"a": b"carrots"})
-    await world.stage("a", f"{world.urls['one']}/a")
+    write(testbed.run, {"a": b"carrots"})
+    await testbed.stage("a", f"{testbed.urls['one']}/a")
     assert not cuts
-    assert (world.places["one"] / "a").read_bytes() == b"carrots"
+    assert (testbed.places["one"] / "a").read_bytes() == b"carrots"

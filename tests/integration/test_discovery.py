@@ -159,9 +159,9 @@ async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.Monke
     )
     async with run_configured_agent(known) as first, run_configured_agent(requester):
         monkeypatch.setattr(doctor, "_DISCOVERY_TIMEOUT_S", 0.5)
-        given, (untold,) = await doctor.check_discovery(requester)
-        assert (given, untold.status) == (requester, "warning")
-        assert "no service responded within 0.5 s" in untold.message
+        given, (no_reply,) = await doctor.check_discovery(requester)
+        assert (given, no_reply.status) == (requester, "warning")
+        assert "no service responded within 0.5 s" in no_reply.message
         monkeypatch.undo()
         async with asyncio.TaskGroup() as group:
             gossip = open_membership(first.gossip)

@@ -109,7 +109,7 @@ async def test_documented_broker_permissions_cause_no_fault(
     user: str, may: str, rabbitmq: RabbitMQNode, amqp_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await _declare(amqp_url)
-    configure, write, read = documented(user, worker="job-hare")
+    configure, write, read = read_documented_permissions(user, worker="job-hare")
     url = await asyncio.to_thread(
         rabbitmq.add_user, amqp_url, f"doctor-{user[:6]}", configure=configure, write=write, read=read
     )
@@ -119,7 +119,7 @@ async def test_documented_broker_permissions_cause_no_fault(
     assert ("test message arrived" in about[0].message) == (may == "ok")
 
 
-def documented(user: str, *, worker: str) -> list[str]:
+def read_documented_permissions(user: str, *, worker: str) -> list[str]:
     """Return a user's configure, write and read permission patterns from docs/operating/deploying.md."""
     text = (Path(__file__).parents[2] / "docs/operating/deploying.md").read_text()
     row = next(line for line in text.splitlines() if line.startswith(f"| {user} | `^"))
@@ -138,7 +138,7 @@ def test_every_cluster_node_is_checked(doctor: Doctor, rabbitmq: RabbitMQNode, a
 
 
 def test_dead_letters_cause_warning(doctor: Doctor, amqp_url: str) -> None:
-    asyncio.run(_declare(amqp_url, park=True))
+    asyncio.run(_declare(amqp_url, with_dead_letter=True))
     code, found = doctor(broker=amqp_url)
     assert code == 0
     assert "1 dead letters" in get_messages(found, "broker queues", "warning")
@@ -146,7 +146,7 @@ def test_dead_letters_cause_warning(doctor: Doctor, amqp_url: str) -> None:
 
 def test_database_with_newer_schema_is_rejected(doctor: Doctor, postgresql_url: str) -> None:
     asyncio.run(_migrate(postgresql_url))
-    asyncio.run(_let_a_newer_version_have_been_here(postgresql_url))
+    asyncio.run(_set_newer_schema_revision(postgresql_url))
     code, found = doctor(store=postgresql_url)
     assert code == 1
     assert "9999" in get_messages(found, "store", "fault")
@@ -165,11 +165,11 @@ async def test_slow_host_is_not_mistaken_for_clock_skew(postgresql_url: str, mon
     assert abs((await inspection.inspect_store(postgresql_url)).clock_skew_s) < 0.5
 
 
-async def _declare(url: str, *, park: bool = False) -> None:
+async def _declare(url: str, *, with_dead_letter: bool = False) -> None:
     link = RabbitMQBroker.connect(url, name="test")
     try:
         await link.declare([DEAD_LETTER_QUEUE])
-        if park:
+        if with_dead_letter:
             await link.publish(Message("warrener.dead-letters", "", "x/1", b"{}", "m1"))
     finally:
         await link.close()
@@ -183,7 +183,7 @@ async def _migrate(url: str) -> None:
         await store.close()
 
 
-async def _let_a_newer_version_have_been_here(url: str) -> None:
+async def _set_newer_schema_revision(url: str) -> None:
     connection = await asyncpg.connect(url)
     try:
         await connection.execute("UPDATE alembic_version SET version_num = '9999'")

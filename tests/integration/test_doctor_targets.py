@@ -29,22 +29,24 @@ def text(findings: Iterable[Finding]) -> str:
     return "\n".join(f"{one.status} {one.subject}: {one.message}" for one in findings)
 
 
-async def seen(settings: Settings) -> str:
+async def check_host(settings: Settings) -> str:
     return text(await checks.check_target_host(settings))
 
 
-async def checked(settings: Settings, within_s: float = 60) -> str:
+async def check_target(settings: Settings, within_s: float = 60) -> str:
     return text([finding async for finding in checks.check_target(settings, job_timeout_s=within_s)])
 
 
 @pytest.mark.usefixtures("sshd")
 async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
     url = make_ssh_settings(tmp_path).target_url
-    assert f"ok job host: {url} responds" in await seen(make_ssh_settings(tmp_path))
-    assert "known_hosts is missing" in await seen(make_ssh_settings(tmp_path, ssh=tmp_path))
-    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, target_python="no-python"))
+    assert f"ok job host: {url} responds" in await check_host(make_ssh_settings(tmp_path))
+    assert "known_hosts is missing" in await check_host(make_ssh_settings(tmp_path, ssh=tmp_path))
+    assert "cannot start Python 3.11 or newer" in await check_host(
+        make_ssh_settings(tmp_path, target_python="no-python")
+    )
     (tmp_path / "file").touch()
-    assert "Not a directory" in await seen(make_ssh_settings(tmp_path, target_url=f"{url}/../file/x"))
+    assert "Not a directory" in await check_host(make_ssh_settings(tmp_path, target_url=f"{url}/../file/x"))
 
 
 @pytest.mark.usefixtures("sshd")
@@ -59,19 +61,21 @@ async def test_missing_python_is_reported_even_if_command_exits_immediately(
         return process
 
     monkeypatch.setattr(SshConnectionPool, "start_process", begun_and_over)
-    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, target_python="no-python"))
+    assert "cannot start Python 3.11 or newer" in await check_host(
+        make_ssh_settings(tmp_path, target_python="no-python")
+    )
 
 
 async def test_slurm_version_and_limits_are_checked(
     slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
-    found = await seen(Settings(state=tmp_path, batch_system="slurm", slots=20_000))
+    found = await check_host(Settings(state=tmp_path, batch_system="slurm", slots=20_000))
     assert re.search(r"Slurm \d+\.\S+ responds; \d+ Warrener jobs are queued or running", found)
     assert "MessageTimeout 2," in found
     assert "warning Slurm limits: this worker's 20,000 jobs would exceed MaxJobCount" in found
     monkeypatch.setenv("PATH", "/nowhere")
-    assert "squeue cannot be started" in await seen(Settings(state=tmp_path, batch_system="slurm"))
+    assert "squeue cannot be started" in await check_host(Settings(state=tmp_path, batch_system="slurm"))
 
 
 @pytest.mark.usefixtures("sshd")
@@ -81,17 +85,17 @@ async def test_active_worker_of_target_is_reported(
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     by_ssh = make_ssh_settings(tmp_path, worker="hpc")
     by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", batch_system="slurm", worker="hpc")
-    assert "no worker hpc has used this target yet" in await seen(by_ssh)
+    assert "no worker hpc has used this target yet" in await check_host(by_ssh)
     active_worker = FailoverCoordinator(
         FailoverLeaseDirectory(tmp_path / "there/failover/hpc"), SystemClock(), name="hpc", host="one", lease_s=30
     )
     async with active_worker.hold_active_role():
         await active_worker._renew()
         for given in (by_ssh, by_slurm):
-            assert "worker hpc on one is monitoring the jobs" in await seen(given)
+            assert "worker hpc on one is monitoring the jobs" in await check_host(given)
     for given in (by_ssh, by_slurm):
-        assert "no worker has monitored the jobs of hpc for" in await seen(given)
-    assert "active worker" not in await seen(Settings(state=tmp_path))
+        assert "no worker has monitored the jobs of hpc for" in await check_host(given)
+    assert "active worker" not in await check_host(Settings(state=tmp_path))
 
 
 @pytest.mark.usefixtures("sshd")
@@ -101,7 +105,7 @@ async def test_check_runs_job_with_one_login_on_noisy_single_session_host(slurm:
         ForceCommand='echo Welcome; eval "$SSH_ORIGINAL_COMMAND"',
     )  # fmt: skip
     async with run_server(server):
-        found = await checked(make_ssh_settings(tmp_path, server, batch_system="slurm"))
+        found = await check_target(make_ssh_settings(tmp_path, server, batch_system="slurm"))
     assert "warning login shell: its startup files print 8 bytes" in found
     assert "warning sessions: the host allows only one" in found
     assert "ok test job: it ran on " in found
@@ -113,9 +117,9 @@ async def test_check_leaves_no_job_in_slurm_queue(
     slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
-    found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--partition=none"))
+    found = await check_target(Settings(state=tmp_path, batch_system="slurm", batch_options="--partition=none"))
     assert re.search(r"fault options: .*nvalid partition.*\nfault test job: Slurm rejected the job", found)
-    found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--hold"), within_s=0.01)
+    found = await check_target(Settings(state=tmp_path, batch_system="slurm", batch_options="--hold"), within_s=0.01)
     assert "warning test job: it did not finish" in found
     await wait_until(lambda: f"CANCELLED {tmp_path}" in slurm.run("squeue", "-t", "all", "-o", "%T %Z"))
 
@@ -128,9 +132,9 @@ async def test_check_leaves_no_job_in_slurm_queue(
     ({"now_s": 700.0}, "warning target clock: the target's clock is 300 s behind this host's"),
 ])  # fmt: skip
 def test_each_host_problem_is_reported(facts: dict[str, Any], description: str) -> None:
-    sound = HostDiagnostics("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
-    assert [one.status for one in evaluate_host(sound, Path("/scratch"), 1000.0)] == ["ok"]
-    assert description in text(evaluate_host(sound._replace(**facts), Path("/scratch"), 1000.0))
+    healthy = HostDiagnostics("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
+    assert [one.status for one in evaluate_host(healthy, Path("/scratch"), 1000.0)] == ["ok"]
+    assert description in text(evaluate_host(healthy._replace(**facts), Path("/scratch"), 1000.0))
 
 
 def test_slurm_without_arrays_or_accounting_is_reported() -> None:

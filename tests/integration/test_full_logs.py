@@ -23,7 +23,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.job_submission.executor import JobExecutor
 
 
-async def everything(gateway: GatewayContext, worker: str, ref: AttemptRef) -> str:
+async def read_full_stdout(gateway: GatewayContext, worker: str, ref: AttemptRef) -> str:
     text, start = "", 0
     while start is not None:
         page = await full_logs._request_page(gateway, WorkerName(worker), ref, start)
@@ -35,28 +35,28 @@ async def everything(gateway: GatewayContext, worker: str, ref: AttemptRef) -> s
 
 
 async def test_full_log_is_available_while_job_runs_and_after_receipt(tmp_path: Path, monkeypatch) -> None:
-    owner = FakeScheduler()
-    await owner.listen()
+    scheduler = FakeScheduler()
+    await scheduler.listen()
     site = SiteLayout("s1", tmp_path)
     executor = JobExecutor(LocalTarget(site.attempts_dir), tmp_path, site=site, worker=WorkerName("w1"))
     clock = DatabaseSyncedClock(SystemClock(), None)  # type: ignore[arg-type]
-    gateway = GatewayContext(None, MemoryBroker(owner.broker.node), clock, Random(2), "gateway-1")  # type: ignore[arg-type]
-    async with asyncio.timeout(100), WorkerHarness(owner, executor, site, clock=SystemClock()):
+    gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), clock, Random(2), "gateway-1")  # type: ignore[arg-type]
+    async with asyncio.timeout(100), WorkerHarness(scheduler, executor, site, clock=SystemClock()):
         script = "echo first; while [ ! -e go ]; do sleep 0.05; done; seq 1 300000"
-        dispatch = owner.make_dispatch(0, body={"argv": ["/bin/sh", "-c", script]})
-        await owner.send_dispatches(dispatch)
-        await owner.grant(await owner.next_claims())
-        await owner.next_logs()
-        assert await everything(gateway, "w1", dispatch.ref) == "first\n"
+        dispatch = scheduler.make_dispatch(0, body={"argv": ["/bin/sh", "-c", script]})
+        await scheduler.send_dispatches(dispatch)
+        await scheduler.grant(await scheduler.next_claims())
+        await scheduler.next_logs()
+        assert await read_full_stdout(gateway, "w1", dispatch.ref) == "first\n"
         (site.get_run_dir(dispatch.run) / "go").touch()
-        await owner.send_receipts(await owner.next_report())
+        await scheduler.send_receipts(await scheduler.next_report())
         await wait_until(lambda: not site.attempts_dir.joinpath(dispatch.ref.file_name).exists())
-        assert (await everything(gateway, "w1", dispatch.ref)).split() == ["first", *map(str, range(1, 300_001))]
+        assert (await read_full_stdout(gateway, "w1", dispatch.ref)).split() == ["first", *map(str, range(1, 300_001))]
         other = await full_logs._request_page(gateway, WorkerName("w1"), AttemptRef(dispatch.run, 0, 2), 0)
         assert other == FullLogPage(available=False)
         monkeypatch.setattr(full_logs, "REPLY_TIMEOUT_S", 0.2)
         assert await full_logs._request_page(gateway, WorkerName("away"), dispatch.ref, 0) is None
-    await owner.close()
+    await scheduler.close()
 
 
 def test_full_log_is_not_available_for_calls(harness: SchedulerHarness) -> None:

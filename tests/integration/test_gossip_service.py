@@ -23,15 +23,15 @@ from warrener_services.gossip.__main__ import run
 
 @asynccontextmanager
 async def running(settings: Settings, **parts: object):
-    program = asyncio.create_task(run(settings, **parts))
+    service = asyncio.create_task(run(settings, **parts))
     try:
-        yield program
+        yield service
     finally:
-        program.cancel()
-        await asyncio.wait([program])
+        service.cancel()
+        await asyncio.wait([service])
 
 
-async def full_picture(listener: Subscription) -> list[str]:
+async def wait_for_snapshot(listener: Subscription) -> list[str]:
     async with asyncio.timeout(30):
         while True:
             (delivery,) = await listener.receive(1)
@@ -41,7 +41,7 @@ async def full_picture(listener: Subscription) -> list[str]:
                 return [member.name for member in message.members]
 
 
-async def call_the_roll(broker: Broker) -> None:
+async def request_heartbeats(broker: Broker) -> None:
     """Publish a heartbeat request, retrying until a queue is bound to receive it."""
     call = Message(
         CONTROL_EXCHANGE, "heartbeat-request", HeartbeatRequest.KIND, encode(HeartbeatRequest()), "m1", durable=False
@@ -58,13 +58,13 @@ async def test_membership_is_published_over_rabbitmq_and_again_on_heartbeat_requ
         listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
         stack.push_async_callback(listener.close)
         settings = Settings.read(broker=amqp_url, gossip=serf_agent.rpc_url)
-        program = await stack.enter_async_context(running(settings))
-        assert await full_picture(listener) == [serf_agent.name]
-        await call_the_roll(broker)
+        service = await stack.enter_async_context(running(settings))
+        assert await wait_for_snapshot(listener) == [serf_agent.name]
+        await request_heartbeats(broker)
         called_at = asyncio.get_running_loop().time()
-        assert await full_picture(listener) == [serf_agent.name]
+        assert await wait_for_snapshot(listener) == [serf_agent.name]
         assert asyncio.get_running_loop().time() - called_at < 5  # Well before the next periodic snapshot is due.
-        assert not program.done()
+        assert not service.done()
 
 
 @pytest.mark.rabbitmq
@@ -76,22 +76,22 @@ async def test_service_resumes_after_broker_restart(rabbitmq, amqp_url):
         listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
         stack.push_async_callback(listener.close)
         settings = Settings.read(broker=amqp_url, gossip="static://")
-        program = await stack.enter_async_context(running(settings))
-        await full_picture(listener)
+        service = await stack.enter_async_context(running(settings))
+        await wait_for_snapshot(listener)
         await asyncio.to_thread(rabbitmq.kill)
         await asyncio.to_thread(rabbitmq.start)
-        await full_picture(listener)
-        await call_the_roll(open_again := open_broker(amqp_url, name="scheduler-2"))
+        await wait_for_snapshot(listener)
+        await request_heartbeats(open_again := open_broker(amqp_url, name="scheduler-2"))
         await open_again.close()
-        await full_picture(listener)
-        assert not program.done()
+        await wait_for_snapshot(listener)
+        assert not service.done()
 
 
 async def test_static_membership_publishes_empty_snapshot_and_passed_broker_stays_open():
     broker = MemoryBroker()
     listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
     async with running(Settings.read(gossip="static://"), broker=broker):
-        assert await full_picture(listener) == []
+        assert await wait_for_snapshot(listener) == []
     assert await broker.is_ready()
     await broker.close()
 

@@ -39,8 +39,8 @@ class StalledBroker(MemoryBroker):
 
     def __init__(self, *, cured_after: int | None) -> None:
         super().__init__()
-        self.renewed: list[str] = []
-        self.troubled = ""
+        self.reconnects: list[str] = []
+        self.error = ""
         self._cured_after = cured_after
 
     async def subscribe(
@@ -51,7 +51,7 @@ class StalledBroker(MemoryBroker):
 
         async def deaf(limit: int) -> Sequence[Delivery]:
             await wait_until(
-                lambda: self._cured_after is not None and len(self.renewed) >= self._cured_after, timeout_s=60
+                lambda: self._cured_after is not None and len(self.reconnects) >= self._cured_after, timeout_s=60
             )
             return await take(limit)
 
@@ -59,30 +59,30 @@ class StalledBroker(MemoryBroker):
         return subscription
 
     def reconnect(self, reason: str) -> None:
-        self.renewed.append(reason)
+        self.reconnects.append(reason)
 
     def get_error(self) -> str:
-        return self.troubled
+        return self.error
 
 
 async def test_probes_pass_through_healthy_broker() -> None:
     broker = MemoryBroker()
-    dog = BrokerWatchdog(broker, "me", Random(1), QUICK)
-    assert dog.get_error()
-    watching = asyncio.create_task(dog.run())
-    await wait_until(lambda: not dog.get_error())
-    assert (dog.get_probe_age_s() or 0) < 1
+    watchdog = BrokerWatchdog(broker, "me", Random(1), QUICK)
+    assert watchdog.get_error()
+    watching = asyncio.create_task(watchdog.run())
+    await wait_until(lambda: not watchdog.get_error())
+    assert (watchdog.get_probe_age_s() or 0) < 1
     watching.cancel()
     await asyncio.wait([watching])
 
 
 async def test_stalled_connection_is_reconnected_and_service_continues() -> None:
     broker = StalledBroker(cured_after=2)
-    dog = BrokerWatchdog(broker, "me", Random(1), QUICK)
+    watchdog = BrokerWatchdog(broker, "me", Random(1), QUICK)
     with capture_logs() as logs:
-        watching = asyncio.create_task(dog.run())
-        await wait_until(lambda: not dog.get_error())
-    assert len(broker.renewed) == 2
+        watching = asyncio.create_task(watchdog.run())
+        await wait_until(lambda: not watchdog.get_error())
+    assert len(broker.reconnects) == 2
     assert [line["event"] for line in logs] == ["no messages from the broker, reconnecting"] * 2
     assert not watching.done()
     watching.cancel()
@@ -97,18 +97,18 @@ async def test_service_fails_if_reconnecting_does_not_help() -> None:
     [error] = caught.value.exceptions
     assert isinstance(error, BrokerUnavailableError)
     assert "reconnecting 2 times did not help" in str(error)
-    assert len(broker.renewed) == 2
+    assert len(broker.reconnects) == 2
 
 
 async def test_watchdog_pauses_during_known_broker_outage() -> None:
     broker = StalledBroker(cured_after=None)
-    broker.troubled = "away"
+    broker.error = "away"
     watching = asyncio.create_task(BrokerWatchdog(broker, "me", Random(1), QUICK).run())
     await asyncio.wait([watching], timeout=0.5)  # Several times as long as the watchdog's timeout.
     assert not watching.done()
-    assert not broker.renewed
-    broker.troubled = ""
-    await wait_until(lambda: bool(broker.renewed))
+    assert not broker.reconnects
+    broker.error = ""
+    await wait_until(lambda: bool(broker.reconnects))
     watching.cancel()
     await asyncio.wait([watching])
 
@@ -145,10 +145,10 @@ async def test_health_is_200_when_required_checks_pass(tmp_path: Path) -> None:
     async with start_health_endpoint(Settings(state=tmp_path), broker=fine, gossip=failing_check) as client:
         answer = await client.get("/health")
         assert answer.status_code == 200
-        vitals = HealthReport.model_validate_json(answer.content)
-        assert (vitals.service, vitals.name, vitals.healthy) == ("scheduler", "me", True)
-        assert vitals.dependencies["gossip"].error == "the database is away"
-        assert not vitals.dependencies["gossip"].required
+        report = HealthReport.model_validate_json(answer.content)
+        assert (report.service, report.name, report.healthy) == ("scheduler", "me", True)
+        assert report.dependencies["gossip"].error == "the database is away"
+        assert not report.dependencies["gossip"].required
         assert stat.S_IMODE((tmp_path / "health/me.sock").stat().st_mode) == 0o600
     assert not (tmp_path / "health/me.sock").exists()
 
@@ -198,10 +198,10 @@ def test_unusable_default_socket_is_skipped_but_configured_one_is_error(tmp_path
     directory = tmp_path / ("long" * 30)
     with open_health_socket(Settings(state=directory), "me") as sock:
         assert sock is None
-    for wished in (f"unix:{directory}/me.sock", "https://127.0.0.1:1", "anywhere"):
+    for configured in (f"unix:{directory}/me.sock", "https://127.0.0.1:1", "anywhere"):
         with (
             pytest.raises(InvalidSettingsError, match="WARRENER_HEALTH"),
-            open_health_socket(Settings(state=tmp_path, health=wished), "me"),
+            open_health_socket(Settings(state=tmp_path, health=configured), "me"),
         ):
             pass
     with open_health_socket(Settings(state=tmp_path, health="off"), "me") as sock:

@@ -29,7 +29,7 @@ class InputCacheTestbed:
     def __init__(self, site: SiteLayout, web: WebServer) -> None:
         self.site, self.web = site, web
         self.transfer: Transfer = open_transfers(site, stage_hosts=[f"127.0.0.1:{web.port}"]).load("http")
-        self.came_bytes = 0
+        self.downloaded_bytes = 0
 
     async def fetch(self, run: int, name: str = "data", sha256: str = DIGEST) -> bytes:
         """Fetch a file for a run through a new `InputCache`, as a separate worker would."""
@@ -45,7 +45,7 @@ class InputCacheTestbed:
         return to.read_bytes()
 
     def count(self, source: SourceFile) -> SourceFile:
-        self.came_bytes += (source.size_bytes or 0) * source.name.startswith("http") * (not source.seekable)
+        self.downloaded_bytes += (source.size_bytes or 0) * source.name.startswith("http") * (not source.seekable)
         return source
 
     def serve(self, name: str, data: bytes) -> str:
@@ -53,23 +53,23 @@ class InputCacheTestbed:
         return hashlib.sha256(data).hexdigest()
 
     @property
-    def list_cached(self) -> set[str]:
+    def cached_digests(self) -> set[str]:
         return {path.name for path in self.site.input_cache_dir.iterdir()}
 
 
 @pytest.fixture
 def cache_testbed(tmp_path: Path) -> Iterator[InputCacheTestbed]:
     with WebServer().serve() as web:
-        worker_host = InputCacheTestbed(SiteLayout("meadow", tmp_path), web)
-        worker_host.serve("data", DATA)
-        yield worker_host
+        testbed = InputCacheTestbed(SiteLayout("meadow", tmp_path), web)
+        testbed.serve("data", DATA)
+        yield testbed
 
 
 async def test_concurrent_fetches_download_file_once(cache_testbed: InputCacheTestbed) -> None:
     assert await asyncio.gather(*(cache_testbed.fetch(run) for run in range(5))) == [DATA] * 5
     assert await cache_testbed.fetch(5) == DATA
-    assert cache_testbed.came_bytes == len(DATA)
-    assert cache_testbed.list_cached == {DIGEST}
+    assert cache_testbed.downloaded_bytes == len(DATA)
+    assert cache_testbed.cached_digests == {DIGEST}
 
 
 async def test_modified_run_or_cache_file_does_not_affect_other_runs(cache_testbed: InputCacheTestbed) -> None:
@@ -78,7 +78,7 @@ async def test_modified_run_or_cache_file_does_not_affect_other_runs(cache_testb
         if path.is_file():
             path.write_bytes(b"changed")
     assert await cache_testbed.fetch(2) == DATA
-    assert cache_testbed.came_bytes == 2 * len(DATA)
+    assert cache_testbed.downloaded_bytes == 2 * len(DATA)
 
 
 async def test_cached_file_is_not_served_if_source_denies_access(cache_testbed: InputCacheTestbed) -> None:
@@ -95,19 +95,19 @@ async def test_least_recently_used_files_are_evicted(cache_testbed: InputCacheTe
         os.utime(cache_testbed.site.input_cache_dir / sums[name], (1000 + age, 1000 + age))
     await cache_testbed.fetch(2, "a", sums["a"])
     await cache_testbed.fetch(2, "d", sums["d"])
-    assert cache_testbed.list_cached == {sums["a"], sums["d"]}
+    assert cache_testbed.cached_digests == {sums["a"], sums["d"]}
 
 
 async def test_file_too_large_for_cache_is_still_fetched(cache_testbed: InputCacheTestbed) -> None:
     large = os.urandom(900_000)
     assert await cache_testbed.fetch(1, "large", cache_testbed.serve("large", large)) == large
-    assert cache_testbed.list_cached == set()
+    assert cache_testbed.cached_digests == set()
 
 
 async def test_checksum_mismatch_fails_and_caches_nothing(cache_testbed: InputCacheTestbed) -> None:
     with pytest.raises(TaskFailedError, match="was expected"):
         await cache_testbed.fetch(1, sha256="0" * 64)
-    assert cache_testbed.list_cached == set()
+    assert cache_testbed.cached_digests == set()
 
 
 async def test_file_vanishing_during_eviction_is_ignored(

@@ -97,11 +97,11 @@ async def test_progress_is_reported_with_secrets_masked(worker):
     worker.write_secret("token", "sesame-open")
     script = f"echo 40% first >> $WARRENER_PROGRESS; {WAIT_FOR_GO}; echo 3/4 $TOKEN >> $WARRENER_PROGRESS"
     assignment = worker.make_assignment(script, secrets={"TOKEN": "secret://token"})
-    performing = asyncio.create_task(worker.executor.execute(assignment))
+    execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(lambda: assignment.progress is not None)
     assert (assignment.progress.fraction, assignment.progress.message) == (0.4, "first")
     (worker.run_dir / "go").touch()
-    await performing
+    await execution
     assert assignment.progress.fraction == 0.75
     assert "sesame" not in assignment.progress.message
 
@@ -150,7 +150,7 @@ async def test_expired_lease_fails_job_as_lost(worker):
 
 async def test_lease_extension_reaches_runner(worker):
     assignment = worker.make_assignment(WAIT_FOR_GO, lease_s=1.0)
-    performing = asyncio.create_task(worker.executor.execute(assignment))
+    execution = asyncio.create_task(worker.executor.execute(assignment))
     directory = worker.site.attempts_dir / assignment.ref.file_name
     await wait_until(lambda: get_command_pid(directory))
     first = assignment.lease_until_s
@@ -158,16 +158,16 @@ async def test_lease_extension_reaches_runner(worker):
     await worker.executor.extend_lease(assignment)
     await wait_until(lambda: time.clock_gettime(time.CLOCK_BOOTTIME) > first + 0.2)
     (worker.run_dir / "go").touch()
-    assert await performing == {"exit_code": 0}
+    assert await execution == {"exit_code": 0}
 
 
 async def test_output_is_streamed_while_job_runs(worker):
-    performing = asyncio.create_task(
+    execution = asyncio.create_task(
         worker.executor.execute(worker.make_assignment(f"echo now; {WAIT_FOR_GO}; echo end"))
     )
     await wait_until(lambda: worker.output["stdout"] == "now\n")
     (worker.run_dir / "go").touch()
-    await performing
+    await execution
     assert worker.output["stdout"] == "now\nend\n"
 
 
@@ -203,26 +203,26 @@ class TestCancelled:
     async def test_stopped_job_leaves_no_processes(self, worker, reason):
         assignment = worker.make_assignment("setsid sleep 300 & sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
-        performing = asyncio.create_task(worker.executor.execute(assignment))
+        execution = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until(lambda: get_command_pid(directory))
         assignment.stop_reason = reason
-        performing.cancel()
+        execution.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await performing
+            await execution
         assert worker.list_processes(assignment.ref) == []
         assert json.loads((directory / "exit.json").read_text())["stop_reason"] == reason
 
     async def test_job_cancelled_repeatedly_during_start_leaves_no_processes(self, worker):
         assignment = worker.make_assignment("sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
-        performing = asyncio.create_task(worker.executor.execute(assignment))
+        execution = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until(directory.exists)
         assignment.stop_reason = "cancelled"
         for _ in range(3):
-            performing.cancel()
+            execution.cancel()
             await asyncio.sleep(0)
         with pytest.raises(asyncio.CancelledError):
-            await performing
+            await execution
         assert worker.list_processes(assignment.ref) == []
 
     @pytest.mark.parametrize(("reason", "script", "reported"), [
@@ -242,17 +242,17 @@ class TestCancelled:
         assignment = worker.make_assignment(script)
         with monkeypatch.context() as patch:
             patch.setattr(local, "wait_for_exit", sleeps)
-            performing = asyncio.create_task(worker.executor.execute(assignment))
+            execution = asyncio.create_task(worker.executor.execute(assignment))
             await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "exit.json").exists)
         assignment.stop_reason = reason
-        performing.cancel()
+        execution.cancel()
         awake.set()
         if isinstance(reported, FailureCause):
             with pytest.raises(TaskFailedError) as failed:
-                await performing
+                await execution
             assert failed.value.cause is reported
         else:
-            assert await performing == reported
+            assert await execution == reported
         assert worker.output["stdout"] == "done\n"
 
     async def test_result_is_reported_if_job_finished_before_start_returned(self, worker, monkeypatch):
@@ -265,20 +265,20 @@ class TestCancelled:
 
         monkeypatch.setattr(local.LocalTarget, "start", starts_and_sleeps)
         assignment = worker.make_assignment('echo 7 > "$WARRENER_OUTPUT"')
-        performing = asyncio.create_task(worker.executor.execute(assignment))
+        execution = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "exit.json").exists)
         assignment.stop_reason = "revoked"
-        performing.cancel()
+        execution.cancel()
         awake.set()
-        assert await performing == 7
+        assert await execution == 7
 
     async def test_worker_shutdown_leaves_jobs_running(self, worker):
         assignment = worker.make_assignment(f"echo one; {WAIT_FOR_GO}; echo two; exit 6")
-        performing = asyncio.create_task(worker.executor.execute(assignment))
+        execution = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until(lambda: worker.output["stdout"] == "one\n")
-        performing.cancel()
+        execution.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await performing
+            await execution
 
         next_instance = worker.restart()
         (left,) = await next_instance.executor.recover()
@@ -318,11 +318,11 @@ class TestRecovered:
         }
         for attempt, damage in notes.items():
             assignment = worker.make_assignment("sleep 60", attempt=attempt)
-            performing = asyncio.create_task(worker.executor.execute(assignment))
+            execution = asyncio.create_task(worker.executor.execute(assignment))
             directory = worker.site.attempts_dir / assignment.ref.file_name
             await wait_until(partial(get_command_pid, directory))
-            performing.cancel()
-            await asyncio.wait({performing})
+            execution.cancel()
+            await asyncio.wait({execution})
             spec, begins, note = (directory / "spec").read_bytes().rpartition(b"\0metadata=")
             (directory / "spec").write_bytes(spec + begins + damage(note))
         next_instance = worker.restart()
@@ -375,17 +375,17 @@ class TestRecovered:
         assert await next_instance.target.list_jobs() == []
 
 
-class TestAFullDisk:
+class TestFullDisk:
     """Whichever write fails, an attempt is never reported as failed while its job is still running."""
 
     @pytest.fixture
     def full(self, monkeypatch):
         """Provide a function that makes the worker's later writes fail with ENOSPC. The job's writes still work."""
 
-        def no_room(*_, **__):
+        def raise_disk_full(*_, **__):
             raise OSError(errno.ENOSPC, "No space left on device")
 
-        return lambda: monkeypatch.setattr(attempt_dir, "write_atomically", no_room)
+        return lambda: monkeypatch.setattr(attempt_dir, "write_atomically", raise_disk_full)
 
     async def test_failed_lease_write_during_start_does_not_fail_job(self, worker, full, monkeypatch):
         assignment = worker.make_assignment("sleep 0.3; echo done")
@@ -403,13 +403,13 @@ class TestAFullDisk:
     async def test_job_can_be_stopped_on_full_disk(self, worker, full):
         assignment = worker.make_assignment("sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
-        performing = asyncio.create_task(worker.executor.execute(assignment))
+        execution = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until(lambda: get_command_pid(directory))
         full()
         assignment.stop_reason = "cancelled"
-        performing.cancel()
+        execution.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await performing
+            await execution
         assert worker.list_processes(assignment.ref) == []
 
     async def test_failure_to_store_full_log_does_not_fail_job(self, worker, small_disk):
@@ -423,7 +423,7 @@ class TestAFullDisk:
     async def test_job_is_stopped_if_reading_its_output_fails(self, worker, monkeypatch):
         assignment = worker.make_assignment("sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
-        performing = asyncio.create_task(worker.executor.execute(assignment))
+        execution = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until(lambda: get_command_pid(directory))
 
         def broken(*_):
@@ -431,7 +431,7 @@ class TestAFullDisk:
 
         monkeypatch.setattr(LocalOutputReader, "read", broken)
         with pytest.raises(OSError, match="Too many open files"):
-            await performing
+            await execution
         assert worker.list_processes(assignment.ref) == []
 
 

@@ -45,9 +45,9 @@ def _levels() -> Iterator[None]:
 class ConfigFollower:
     """Stands in for a service that subscribes to the live configuration, and records each update."""
 
-    def __init__(self, gossip: SerfMembership, keys: Path) -> None:
+    def __init__(self, membership: SerfMembership, keys: Path) -> None:
         self.taken: list[Mapping[str, str]] = []
-        self.follower = ConfigSubscriber(gossip, read_verifier(keys), self.taken.append)
+        self.follower = ConfigSubscriber(membership, read_verifier(keys), self.taken.append)
 
 
 @asynccontextmanager
@@ -63,12 +63,12 @@ async def task(work: object) -> AsyncIterator[None]:
 @asynccontextmanager
 async def serf_at(settings: Settings) -> AsyncIterator[SerfMembership]:
     async with run_configured_agent(settings) as reported:
-        gossip = open_membership(reported.gossip)
-        assert isinstance(gossip, SerfMembership)
+        membership = open_membership(reported.gossip)
+        assert isinstance(membership, SerfMembership)
         try:
-            yield gossip
+            yield membership
         finally:
-            await gossip.close()
+            await membership.close()
 
 
 @pytest.mark.serf
@@ -89,17 +89,17 @@ async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, mon
         return table[0]
 
     async with serf_at(first) as beside_gossip, serf_at(second) as beside_worker:
-        program = ConfigFollower(beside_worker, keys)
-        async with task(broadcast_config(beside_gossip, read, read_signer(keys))), task(program.follower.run()):
+        service = ConfigFollower(beside_worker, keys)
+        async with task(broadcast_config(beside_gossip, read, read_signer(keys))), task(service.follower.run()):
             table[0] = ConfigBroadcast(version=1, values={"log": "debug"})
-            await wait_until(lambda: program.taken == [{"log": "debug"}])
+            await wait_until(lambda: service.taken == [{"log": "debug"}])
 
             async def lose(name: str, payload: bytes) -> None:
                 pass
 
             monkeypatch.setattr(beside_gossip, "broadcast_event", lose)
             table[0] = ConfigBroadcast(version=2, values={})
-            await wait_until(lambda: program.taken == [{"log": "debug"}, {}])
+            await wait_until(lambda: service.taken == [{"log": "debug"}, {}])
             assert (await beside_gossip.get_local_tags())[CONFIG_VERSION_TAG] == "2"
 
             with capture_logs() as logs:
@@ -112,8 +112,8 @@ async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, mon
                 CONFIG_EVENT_NAME, encode_signed(ConfigBroadcast(version=1), read_signer(keys))
             )
             table[0] = ConfigBroadcast(version=3, values={"log": "error"})
-            await wait_until(lambda: program.taken[-1] == {"log": "error"})
-            assert len(program.taken) == 3, "an old version and a forged one are passed over"
+            await wait_until(lambda: service.taken[-1] == {"log": "error"})
+            assert len(service.taken) == 3, "an old version and a forged one are passed over"
         late = ConfigFollower(beside_worker, keys)
         async with task(broadcast_config(beside_gossip, read, read_signer(keys))), task(late.follower.run()):
             await wait_until(lambda: late.taken == [{"log": "error"}])
@@ -124,28 +124,28 @@ async def test_all_dynamic_settings_fit_in_one_event(tmp_path: Path) -> None:
     create_keys(tmp_path / "keys")
     reported = ConfigBroadcast(version=10**17, values=dict.fromkeys(DYNAMIC_SETTINGS, "365 days"))
     settings = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
-    async with serf_at(settings) as gossip:
-        await gossip.broadcast_event(CONFIG_EVENT_NAME, encode_signed(reported, read_signer(tmp_path / "keys")))
+    async with serf_at(settings) as membership:
+        await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(reported, read_signer(tmp_path / "keys")))
 
 
 @pytest.mark.parametrize("changes_before", [0, 2])
 async def test_config_version_increases_after_backup_is_restored(tmp_path: Path, changes_before: int) -> None:
     url = Settings(state=tmp_path).store_url
 
-    async def told_after(changes: int) -> ConfigBroadcast:
+    async def read_config_after(changes: int) -> ConfigBroadcast:
         async with open_store(url) as store:
             reader = ConfigurationReader(store, await store.migrate(shards=1))
             for _ in range(changes):
                 await store.transact(lambda tx: tx.configuration.set("run_dir_retention", "1h", datetime.now(UTC)))
             return await reader.read()
 
-    stored = await told_after(changes_before)
+    stored = await read_config_after(changes_before)
     (tmp_path / "backup").mkdir()
     await back_up_store(url, tmp_path / "backup")
     for _ in range(2):
-        last = await told_after(3)
+        last = await read_config_after(3)
         await restore_store(url, tmp_path / "backup")
-        back = await told_after(0)
+        back = await read_config_after(0)
         assert back.version > last.version
         assert back.values == stored.values
 

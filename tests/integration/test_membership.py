@@ -38,7 +38,7 @@ class Listener:
     """Consumes the updates that the gossip service publishes, as a scheduler and a gateway do."""
 
     def __init__(self, broker: MemoryBroker) -> None:
-        self.fleet, self.members = WorkerRegistry(), MemberRegistry()
+        self.registry, self.members = WorkerRegistry(), MemberRegistry()
         self._broker = broker
         self._changed = asyncio.Condition()
 
@@ -55,7 +55,7 @@ class Listener:
             slots=4,
             free=4,
         )
-        self.fleet.record_heartbeat(beat, datetime.now(UTC))
+        self.registry.record_heartbeat(beat, datetime.now(UTC))
         self.worker = WorkerView(
             name=beat.worker,
             instance_id=beat.instance_id,
@@ -75,7 +75,7 @@ class Listener:
             async with self._changed:
                 for delivery in deliveries:
                     message = decode(delivery.kind, delivery.body, MembershipUpdate)
-                    self.fleet.record_members(message, datetime.now(UTC))
+                    self.registry.record_members(message, datetime.now(UTC))
                     self.members.record_update(message, datetime.now(UTC))
                 self._changed.notify_all()
             await listener.ack(deliveries)
@@ -94,10 +94,10 @@ class Listener:
 
 @asynccontextmanager
 async def listener_at(url: str) -> AsyncIterator[Listener]:
-    gossip, broker = open_membership(url), MemoryBroker()
+    membership, broker = open_membership(url), MemoryBroker()
     listener = Listener(broker)
     service = MembershipPublisher(
-        membership=gossip, broker=broker, process_id="gossip-1", rng=Random(1), initial_backoff_s=0.05
+        membership=membership, broker=broker, process_id="gossip-1", rng=Random(1), initial_backoff_s=0.05
     )
     tasks = [asyncio.create_task(listener.listen()), asyncio.create_task(service.run())]
     try:
@@ -107,7 +107,7 @@ async def listener_at(url: str) -> AsyncIterator[Listener]:
             task.cancel()
         await asyncio.wait(tasks)
         await broker.close()
-        await gossip.close()
+        await membership.close()
 
 
 async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
@@ -143,11 +143,11 @@ async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
 
         agents[1].kill()
         took["failed"] = await listener.until(
-            lambda: listener.fleet.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S
+            lambda: listener.registry.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S
         )
-        assert listener.fleet.list_available("job", datetime.now(UTC)) == []
+        assert listener.registry.list_available("job", datetime.now(UTC)) == []
         listener.beat("doe")  # A heartbeat proves that the worker is alive, whatever gossip reports.
-        assert listener.fleet.list_lost() == set()
+        assert listener.registry.list_lost() == set()
         assert listener.status("doe") == "failed"
 
         await asyncio.to_thread(agents[1].start)
@@ -156,7 +156,7 @@ async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
         listener.beat("buck")
         await asyncio.to_thread(agents[2].stop)
         took["left"] = await listener.until(lambda: listener.status("buck") == "left", within_s=UPDATE_TIMEOUT_S)
-        assert listener.fleet.list_lost() == set(), "who leaves as planned has not failed"
+        assert listener.registry.list_lost() == set(), "who leaves as planned has not failed"
         for what, seconds in took.items():
             record_property(what, round(seconds, 1))
 
@@ -173,7 +173,7 @@ async def test_frozen_host_is_marked_failed_and_recovers_when_resumed(tmp_path: 
         await listener.until(lambda: listener.status("doe") == "alive", within_s=UPDATE_TIMEOUT_S)
         listener.beat("doe")
         second.pause()
-        await listener.until(lambda: listener.fleet.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S)
+        await listener.until(lambda: listener.registry.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S)
         second.unpause()
         await listener.until(lambda: listener.status("doe") == "alive", within_s=BACK_WITHIN_S)
-        assert listener.fleet.list_lost() == set()
+        assert listener.registry.list_lost() == set()

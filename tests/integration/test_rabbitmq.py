@@ -57,11 +57,11 @@ def node(rabbitmq: RabbitMQNode) -> RabbitMQNode:
     return rabbitmq
 
 
-def order(text: str, key: str = "job", exchange: str = DISPATCH_EXCHANGE) -> Message:
+def make_message(text: str, key: str = "job", exchange: str = DISPATCH_EXCHANGE) -> Message:
     return Message(exchange, key, "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def take_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> dict[str, Delivery]:
+async def receive_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> dict[str, Delivery]:
     """Receive messages until all wanted bodies have arrived, and return the latest delivery of each body."""
     seen: dict[str, Delivery] = {}
     async with asyncio.timeout(within_s):
@@ -81,26 +81,26 @@ async def test_client_reconnects_after_broker_is_killed(node, amqp_url, connect)
     jobs = await broker.subscribe([JOBS], prefetch=2)
     wakes = await broker.subscribe([get_control_queue("me", "wake")], prefetch=10)
     for text in "abc":
-        await broker.publish(order(text))
-    held = list((await take_until(jobs, "a", "b")).values())
+        await broker.publish(make_message(text))
+    held = list((await receive_until(jobs, "a", "b")).values())
 
-    waiting = asyncio.create_task(take_until(wakes, "w", within_s=240))  # This includes the broker's restart.
+    waiting = asyncio.create_task(receive_until(wakes, "w", within_s=240))  # This includes the broker's restart.
     await asyncio.to_thread(node.kill)
     with pytest.raises(BrokerUnavailableError, match=rf"127\.0\.0\.1:{node.port}") as caught:
-        await broker.publish(order("lost"))
+        await broker.publish(make_message("lost"))
     assert "rabbits" not in str(caught.value)
     await jobs.ack(held)  # These deliveries belong to a closed connection, so this does nothing.
     await asyncio.to_thread(node.start)
 
-    seen = await take_until(jobs, "a", "b")
+    seen = await receive_until(jobs, "a", "b")
     assert all(seen[text].redelivered for text in "ab")
     await jobs.ack(held)
     await jobs.ack(seen.values())
     # Also marked as redelivered, because after a crash the broker cannot know that it was not.
-    await take_until(jobs, "c")
+    await receive_until(jobs, "c")
     # Each subscription recovers on its own. A message that is sent before its exclusive queue exists again is lost.
     while not waiting.done():
-        await broker.publish_best_effort([order("w", key="wake", exchange=CONTROL_EXCHANGE)])
+        await broker.publish_best_effort([make_message("w", key="wake", exchange=CONTROL_EXCHANGE)])
         await asyncio.wait([waiting], timeout=0.5)
     await waiting
     await wait_until(broker.is_ready)
@@ -117,7 +117,7 @@ async def test_confirmed_messages_survive_kill_and_other_publishes_fail(node, am
     async def keep_publishing(name: str) -> None:
         for number in itertools.count():
             try:
-                await broker.publish(order(f"{name}.{number}"))
+                await broker.publish(make_message(f"{name}.{number}"))
             except BrokerUnavailableError as error:
                 errors.append(error)
                 return
@@ -134,19 +134,19 @@ async def test_confirmed_messages_survive_kill_and_other_publishes_fail(node, am
 
     await asyncio.to_thread(node.start)
     subscription = await broker.subscribe([JOBS], prefetch=10_000)
-    await take_until(subscription, *confirmed)
+    await receive_until(subscription, *confirmed)
 
 
 @pytest.mark.slow
 async def test_frozen_broker_is_detected_and_used_again_after_resuming(node, amqp_url, connect):
     broker = connect(amqp_url, heartbeat_s=1)
     jobs = await broker.subscribe([JOBS], prefetch=10)
-    await broker.publish(order("a"))
+    await broker.publish(make_message("a"))
     await jobs.receive(1)
     node.pause()
     try:
         with pytest.raises(BrokerUnavailableError, match="timed out"):
-            await broker.publish(order("b"))
+            await broker.publish(make_message("b"))
 
         async def noticed() -> bool:  # Each of the two connections detects the outage separately.
             return not (broker._publish_connection.is_connected or broker._consume_connection.is_connected)
@@ -155,8 +155,8 @@ async def test_frozen_broker_is_detected_and_used_again_after_resuming(node, amq
     finally:
         node.unpause()
     await wait_until(broker.is_ready)
-    await broker.publish(order("c"))
-    seen = await take_until(jobs, "a", "c")
+    await broker.publish(make_message("c"))
+    seen = await receive_until(jobs, "a", "c")
     assert seen["a"].redelivered
 
 
@@ -176,8 +176,8 @@ async def test_broker_down_at_startup_is_retried_and_logged_once(node, amqp_url,
     assert sorted(line["connection"] for line in reported) == ["test consume", "test publish"]
     assert reported[0]["broker"] == f"127.0.0.1:{node.port}"
     assert "rabbits" not in str(logs)
-    await publish_until_taken(broker, order("a"))
-    await take_until(subscription, "a")
+    await publish_until_taken(broker, make_message("a"))
+    await receive_until(subscription, "a")
 
 
 async def test_deleted_queue_is_declared_and_consumed_again(amqp_url, connect):
@@ -185,8 +185,8 @@ async def test_deleted_queue_is_declared_and_consumed_again(amqp_url, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
         await channel.queue_delete(JOBS.name)
-    await publish_until_taken(broker, order("a"))
-    await take_until(subscription, "a")
+    await publish_until_taken(broker, make_message("a"))
+    await receive_until(subscription, "a")
 
 
 async def test_deleted_exchange_is_declared_again(amqp_url, connect):
@@ -195,13 +195,13 @@ async def test_deleted_exchange_is_declared_again(amqp_url, connect):
     async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
         await channel.exchange_delete(DISPATCH_EXCHANGE)
     with pytest.raises(BrokerUnavailableError, match=DISPATCH_EXCHANGE) as caught:
-        await broker.publish(order("a"))
+        await broker.publish(make_message("a"))
     assert not isinstance(caught.value, UnroutableError)
 
     async def routes_again() -> bool:
         with suppress(BrokerUnavailableError):
             await broker.declare([JOBS])
-            await broker.publish(order("b"))
+            await broker.publish(make_message("b"))
             return True
         return False
 
@@ -222,13 +222,13 @@ async def test_subscription_recovers_after_queue_is_redeclared_with_other_argume
             with suppress(TimeoutError):  # The subscription may have redeclared its queue before this test did.
                 await wait_until(reported, timeout_s=3)
         await channel.queue_delete(JOBS.name)
-    await publish_until_taken(broker, order("a"))
-    await take_until(subscription, "a")
+    await publish_until_taken(broker, make_message("a"))
+    await receive_until(subscription, "a")
 
 
 async def test_wrong_password_error_hides_password(amqp_url, connect):
     broker = connect(amqp_url.replace("rabbits", "hares"), timeout_s=1.0)
-    for call in (broker.publish(order("a")), broker.declare([JOBS])):
+    for call in (broker.publish(make_message("a")), broker.declare([JOBS])):
         with pytest.raises(
             BrokerUnavailableError, match="rejected the user name or password; check WARRENER_BROKER"
         ) as caught:
@@ -240,7 +240,7 @@ async def test_wrong_password_error_hides_password(amqp_url, connect):
 async def test_wrong_virtual_host_is_reported(node, connect):
     broker = connect(node.url + "burrow", timeout_s=1.0)
     with pytest.raises(BrokerUnavailableError, match="rejected the virtual host"):
-        await broker.publish(order("a"))
+        await broker.publish(make_message("a"))
 
 
 async def test_broker_type_is_chosen_by_url(amqp_url):
@@ -261,7 +261,7 @@ def test_invalid_broker_url_is_rejected(url):
 async def test_memory_brokers_with_same_url_share_queues():
     here, there = open_broker("memory://", name="here"), open_broker("memory://", name="there")
     subscription = await here.subscribe([JOBS], prefetch=1)
-    await there.publish(order("a"))
+    await there.publish(make_message("a"))
     assert len(await subscription.receive(1)) == 1
 
 
@@ -301,8 +301,8 @@ async def test_policy_limits_existing_dead_letter_queue(node, amqp_url, connect)
     broker = connect(amqp_url)
     await broker.declare([DEAD_LETTER_QUEUE])
     for notification in "abc":
-        await broker.publish(order(notification, exchange=DEAD_LETTER_EXCHANGE))
+        await broker.publish(make_message(notification, exchange=DEAD_LETTER_EXCHANGE))
     node.ctl(*shlex.split(command.replace("-p warrener", f"-p {vhost}").replace("10000", "2"))[1:])
     await wait_until(lambda: node.ctl("list_queues", "-p", vhost, "--no-table-headers", "messages").split() == ["2"])
     dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=10)
-    assert (await take_until(dead_letters, "b", "c")).keys() == {"b", "c"}
+    assert (await receive_until(dead_letters, "b", "c")).keys() == {"b", "c"}

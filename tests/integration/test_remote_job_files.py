@@ -29,7 +29,7 @@ from warrener_services.job_submission.file_stager import JobFileStager
 MIB = 1024 * 1024
 
 
-def worker_at(directory: Path, root: Path, **params: Any) -> JobExecutorHarness:
+def make_worker(directory: Path, root: Path, **params: Any) -> JobExecutorHarness:
     """Return a new worker instance whose jobs run over SSH, under this root directory."""
     server, there = get_shared_sshd(), SiteLayout("there", root)
     target = make_remote_target(server.client, server.port, {"root": str(root), "batch_system": "", **params})
@@ -47,12 +47,12 @@ def worker_at(directory: Path, root: Path, **params: Any) -> JobExecutorHarness:
 
 @pytest.fixture
 async def worker(sshd: SshServer, tmp_path: Path) -> AsyncIterator[JobExecutorHarness]:
-    yield worker_at(tmp_path, tmp_path / "there")
+    yield make_worker(tmp_path, tmp_path / "there")
     await close_hosts()
 
 
 @pytest.fixture
-def travelled(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+def transferred(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Provide a counter of the file chunks that are uploaded ("write") and downloaded ("fetch")."""
     count, make_request = Counter[str](), RpcChannel.call
 
@@ -65,7 +65,9 @@ def travelled(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return count
 
 
-async def test_input_is_uploaded_once_for_concurrent_jobs(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
+async def test_input_is_uploaded_once_for_concurrent_jobs(
+    worker: JobExecutorHarness, transferred: Counter[str]
+) -> None:
     (worker.run_dir / "data").write_bytes(os.urandom(3 * MIB))
     jobs = [
         worker.make_assignment(
@@ -76,21 +78,21 @@ async def test_input_is_uploaded_once_for_concurrent_jobs(worker: JobExecutorHar
     for n, job in enumerate(jobs):
         job.dispatch = job.dispatch.model_copy(update={"n": n})
     await asyncio.gather(*map(worker.executor.execute, jobs))
-    assert travelled == {"write": 3, "fetch": 8}
+    assert transferred == {"write": 3, "fetch": 8}
     assert {path.read_bytes() for path in worker.run_dir.glob("end-*")} == {(worker.run_dir / "data").read_bytes()[-5:]}
 
 
-async def test_output_stays_cached_on_host_for_next_job(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
+async def test_output_stays_cached_on_host_for_next_job(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
     first = worker.make_assignment(f"head -c {2 * MIB} /dev/urandom > big", outputs=["big"])
     await worker.executor.execute(first)
     await worker.executor.clean_up(first.ref)
-    assert travelled == {"fetch": 2}
+    assert transferred == {"fetch": 2}
     (worker.run_dir / "big").rename(worker.run_dir / "renamed")
     await worker.executor.execute(worker.make_assignment("true", attempt=2, inputs=["renamed"], outputs=["renamed"]))
-    assert travelled == {"fetch": 2}
+    assert transferred == {"fetch": 2}
 
 
-async def test_corrupted_cached_input_is_uploaded_again(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
+async def test_corrupted_cached_input_is_uploaded_again(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
     (worker.run_dir / "data").write_text("right")
     for attempt in (1, 2):
         job = worker.make_assignment("cat data", attempt=attempt, inputs=["data"])
@@ -98,20 +100,20 @@ async def test_corrupted_cached_input_is_uploaded_again(worker: JobExecutorHarne
         for stored in (worker.directory / "there/inputs").iterdir():
             stored.write_text("wrong")
     assert worker.output["stdout"] == "rightright"
-    assert travelled == {"write": 2}
+    assert transferred == {"write": 2}
 
 
-async def test_transfer_resumes_after_disconnect(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
+async def test_transfer_resumes_after_disconnect(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
     data = os.urandom(20 * MIB)
     (worker.run_dir / "data").write_bytes(data)
     job = worker.make_assignment("cat data data > twice", inputs=["data"], outputs=["twice"])
-    performing = asyncio.create_task(worker.executor.execute(job))
+    execution = asyncio.create_task(worker.executor.execute(job))
     for way in ("write", "fetch"):
-        await wait_until(lambda way=way: travelled[way] > 3)
+        await wait_until(lambda way=way: transferred[way] > 3)
         worker.target._channel.close()
-    await performing
+    await execution
     assert (worker.run_dir / "twice").read_bytes() == data + data
-    assert travelled["write"] < 25
+    assert transferred["write"] < 25
 
 
 @pytest.mark.parametrize("query", ["read", "read_progress", "skip_to_tail", "read_result"])
@@ -128,15 +130,15 @@ async def test_job_survives_host_outage_while_its_output_is_read(
 
     monkeypatch.setattr(RpcChannel, "call", dropping)
     job = worker.make_assignment('echo half > "$WARRENER_PROGRESS"; sleep 0.5; echo last; echo 7 > "$WARRENER_OUTPUT"')
-    performing = asyncio.create_task(worker.executor.execute(job))
+    execution = asyncio.create_task(worker.executor.execute(job))
     try:
         await wait_until(
-            lambda: performing.done() or (job.progress and "has been unreachable since" in job.progress.message)
+            lambda: execution.done() or (job.progress and "has been unreachable since" in job.progress.message)
         )
         counts_from_s = job.timeout_start_s
     finally:
         server.start()
-    assert await performing == 7
+    assert await execution == 7
     assert (worker.output["stdout"], job.progress.message, counts_from_s) == ("last\n", "half", float("inf"))
 
 
@@ -146,16 +148,16 @@ async def test_job_reports_target_down_until_it_starts(
     monkeypatch.setattr("warrener_plugins.hpc.remote.target._RETRY_DELAY_S", 0.1)
     server, job = sshd, worker.make_assignment("true")
     server.drop_connections()
-    performing = asyncio.create_task(worker.executor.execute(job))
+    execution = asyncio.create_task(worker.executor.execute(job))
     try:
         await wait_until(lambda: job.progress and job.progress.is_target_down)
     finally:
         server.start()
-    await performing
+    await execution
     assert not job.progress.is_target_down
 
 
-async def test_cached_input_is_reused_by_other_run(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
+async def test_cached_input_is_reused_by_other_run(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
     for run in ("000000000000000a", "000000000000000b"):
         job = worker.make_assignment(f"cat {run}", inputs=[run])
         job.dispatch = job.dispatch.model_copy(update={"run": run})
@@ -163,12 +165,12 @@ async def test_cached_input_is_reused_by_other_run(worker: JobExecutorHarness, t
         (worker.site.get_run_dir(run) / run).write_text("same")
         await worker.executor.execute(job)
         await worker.executor.clean_up(job.ref)
-    assert (worker.output["stdout"], travelled) == ("samesame", {"write": 1})
+    assert (worker.output["stdout"], transferred) == ("samesame", {"write": 1})
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_restarted_worker_resumes_partial_upload(
-    worker: JobExecutorHarness, travelled: Counter[str], is_damaged: bool
+    worker: JobExecutorHarness, transferred: Counter[str], is_damaged: bool
 ) -> None:
     data, there = os.urandom(4 * MIB), worker.directory / "there"
     (worker.run_dir / "data").write_bytes(data)
@@ -184,24 +186,24 @@ async def test_restarted_worker_resumes_partial_upload(
         )
     if is_damaged:
         next(there.glob("inputs/.*.part")).write_bytes(bytes(3 * MIB))
-    travelled.clear()
-    again = worker_at(worker.directory, there)
+    transferred.clear()
+    again = make_worker(worker.directory, there)
     await again.executor.execute(again.make_assignment("sha256sum data", attempt=2, inputs=["data"]))
     assert again.output["stdout"].startswith(sha256(data).hexdigest())
-    assert travelled == {"write": 5 if is_damaged else 1}
+    assert transferred == {"write": 5 if is_damaged else 1}
 
 
 async def test_job_waits_for_disk_space_and_reports_it(worker: JobExecutorHarness, small_disk: Path) -> None:
     subprocess.run(["mount", "-o", "remount,size=8m", small_disk], check=True)
-    tight = worker_at(worker.directory, small_disk)
+    tight = make_worker(worker.directory, small_disk)
     (small_disk / "of others").write_bytes(bytes(4 * MIB))
     (tight.run_dir / "data").write_bytes(os.urandom(2 * MIB))
     (tight.run_dir / "huge").write_bytes(bytes(5 * MIB))
     job = tight.make_assignment("wc -c < data", inputs=["data"])
-    performing = asyncio.create_task(tight.executor.execute(job))
+    execution = asyncio.create_task(tight.executor.execute(job))
     await wait_until(lambda: job.progress and "free at the target, 4 MiB needed" in job.progress.message)
     (small_disk / "of others").unlink()
-    await performing
+    await execution
     assert (tight.output["stdout"], job.progress.message) == (f"{2 * MIB}\n", "")
     never = tight.make_assignment(attempt=2, inputs=["huge"])
     assert "their copies need 10 MiB, but the disk's total size is 8 MiB" in str(await tight.expect_failure(never))
@@ -240,15 +242,15 @@ async def test_output_readers_do_not_occupy_threads_needed_to_reconnect(
 
 async def test_all_inputs_are_staged_even_if_work_directory_is_removed_meanwhile(worker: JobExecutorHarness) -> None:
     there = SiteLayout("there", worker.directory / "there")
-    carried, (first, second) = (
+    stager, (first, second) = (
         JobFileStager(worker.target, worker.site, there),
         (worker.make_assignment(attempt=n) for n in (1, 2)),
     )
     for name in ("cached", "new"):
         (worker.run_dir / name).write_text(name)
-    await carried.stage_inputs(first.dispatch, ["cached"])
-    directory = carried.get_work_dir(second.ref)
-    await carried.stage_inputs(second.dispatch, ["cached", "new"], lambda _: shutil.rmtree(directory.parent))
+    await stager.stage_inputs(first.dispatch, ["cached"])
+    directory = stager.get_work_dir(second.ref)
+    await stager.stage_inputs(second.dispatch, ["cached", "new"], lambda _: shutil.rmtree(directory.parent))
     assert sorted(path.name for path in directory.iterdir()) == ["cached", "new"]
 
 

@@ -19,10 +19,10 @@ SOURCE = Path(runner.__file__)
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    return describe(tmp_path / "attempt", ["sleep", "0.3"])
+    return make_attempt_dir(tmp_path / "attempt", ["sleep", "0.3"])
 
 
-def describe(directory: Path, argv: list[str]) -> Path:
+def make_attempt_dir(directory: Path, argv: list[str]) -> Path:
     directory.mkdir()
     records = [
         *(f"argv={token}" for token in argv),
@@ -63,7 +63,7 @@ def test_runner_prints_its_pid_after_claiming_attempt(directory):
 
 
 def test_runner_memory_stays_small_with_large_output(tmp_path):
-    directory = describe(tmp_path / "attempt", ["sh", "-c", "head -c 50000000 /dev/zero; sleep 30"])
+    directory = make_attempt_dir(tmp_path / "attempt", ["sh", "-c", "head -c 50000000 /dev/zero; sleep 30"])
     process = launch(directory)
     try:
         assert process.stdout.readline()
@@ -77,7 +77,7 @@ def test_runner_memory_stays_small_with_large_output(tmp_path):
 
 
 def test_second_runner_for_same_attempt_exits_immediately(tmp_path):
-    directory = describe(tmp_path / "attempt", ["sleep", "60"])
+    directory = make_attempt_dir(tmp_path / "attempt", ["sleep", "60"])
     first = launch(directory)
     assert first.stdout.readline()
     second = launch(directory)
@@ -88,7 +88,7 @@ def test_second_runner_for_same_attempt_exits_immediately(tmp_path):
 
 
 def test_runner_is_idle_while_command_is_idle(tmp_path):
-    process = launch(describe(tmp_path / "attempt", ["sleep", "1"]))
+    process = launch(make_attempt_dir(tmp_path / "attempt", ["sleep", "1"]))
     assert process.stdout.readline()
     process.stdout.close()
     process.stderr.close()

@@ -64,13 +64,13 @@ REAL = pytest.param("real", marks=[pytest.mark.rabbitmq, pytest.mark.postgresql]
 WITHIN_S = 30
 
 
-class Cuttable:
+class Disconnectable:
     """Wraps a store or broker so that the given methods raise an error while `cut` is set."""
 
     def __init__(self, part: Any, error: type[Exception], *methods: str) -> None:
         self._part, self._error, self._methods = part, error, methods
         self.cut = False
-        self.felt = asyncio.Event()
+        self.failed = asyncio.Event()
 
     def __getattr__(self, name: str) -> Any:
         if name not in self._methods:
@@ -78,7 +78,7 @@ class Cuttable:
 
         async def method(*given: Any, **named: Any) -> Any:
             if self.cut:
-                self.felt.set()
+                self.failed.set()
                 raise self._error("the cable is cut")
             return await getattr(self._part, name)(*given, **named)
 
@@ -144,7 +144,7 @@ class SchedulerTestbed:
         workflow = {"workflow": "w", "tasks": {name: call() for name in tasks}}
         await self.send("submissions", SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key=key)]))
 
-    async def accepted(self, *keys: str) -> dict[str, str]:
+    async def wait_until_accepted(self, *keys: str) -> dict[str, str]:
         """Wait until the submissions with these keys are accepted, and return the run IDs by key."""
         runs: dict[str, str] = {}
         async with asyncio.timeout(WITHIN_S):
@@ -156,11 +156,11 @@ class SchedulerTestbed:
                     runs.update({result.key: str(result.run) for result in body.results})
         return runs
 
-    async def known(self, keys: Sequence[str]) -> int:
+    async def count_runs(self, keys: Sequence[str]) -> int:
         """Return how many of the keys have a run."""
         return len(await self.store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", key) for key in keys])))
 
-    async def ordered(self, run: str) -> Any:
+    async def wait_for_dispatch(self, run: str) -> Any:
         """Wait for a dispatch of the run, and return it."""
         async with asyncio.timeout(WITHIN_S):
             while True:
@@ -172,7 +172,7 @@ class SchedulerTestbed:
                         if dispatch.run == run:
                             return dispatch
 
-    async def ended(self, run: str) -> str:
+    async def wait_until_finished(self, run: str) -> str:
         """Wait until the run finishes, and return its final state."""
         async with asyncio.timeout(WITHIN_S):
             while True:
@@ -183,7 +183,7 @@ class SchedulerTestbed:
                         if event.run == run and event.state != RunState.RUNNING:
                             return event.state
 
-    async def beats(self, worker: FakeWorker) -> None:
+    async def send_heartbeats(self, worker: FakeWorker) -> None:
         """Send heartbeats repeatedly, so that a scheduler that starts listening later receives one too.
 
         A real worker achieves this by answering the scheduler's heartbeat request.
@@ -192,23 +192,23 @@ class SchedulerTestbed:
             await self.send("heartbeat", worker.heartbeat(), topology.CONTROL_EXCHANGE)
             await asyncio.sleep(0.5)
 
-    async def work(self, key: str) -> None:
+    async def complete_run(self, key: str) -> None:
         """Submit a run, act as its worker, and wait until it succeeds."""
         await self.submit(key)
-        run = (await self.accepted(key))[key]
+        run = (await self.wait_until_accepted(key))[key]
         worker = FakeWorker("call-a")
-        beating = asyncio.create_task(self.beats(worker))
+        beating = asyncio.create_task(self.send_heartbeats(worker))
         try:
-            dispatch = await self.ordered(run)
+            dispatch = await self.wait_for_dispatch(run)
         finally:
             beating.cancel()
             await asyncio.wait([beating])
         await self.send(str(get_run_shard(RunId(run))), worker.report(dispatch))
-        assert await self.ended(run) == RunState.SUCCEEDED
+        assert await self.wait_until_finished(run) == RunState.SUCCEEDED
 
 
 @pytest.fixture(params=["light", REAL])
-async def world(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[SchedulerTestbed]:
+async def testbed(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[SchedulerTestbed]:
     if request.param == "light":
         node = MemoryNode()
         world = SchedulerTestbed(lambda: MemoryBroker(node), f"sqlite:///{tmp_path / 'store.db'}")
@@ -224,11 +224,11 @@ async def world(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         await world.end()
 
 
-async def test_run_is_accepted_dispatched_and_completed(world: SchedulerTestbed) -> None:
-    async with world.scheduler():
-        await world.work("a")
-        await world.work("b")
-    assert [row.leader for row in await world.store.read(lambda tx: tx.shards.list_all())] == [None] * SHARDS
+async def test_run_is_accepted_dispatched_and_completed(testbed: SchedulerTestbed) -> None:
+    async with testbed.scheduler():
+        await testbed.complete_run("a")
+        await testbed.complete_run("b")
+    assert [row.leader for row in await testbed.store.read(lambda tx: tx.shards.list_all())] == [None] * SHARDS
 
 
 async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_path: Path) -> None:
@@ -240,7 +240,7 @@ async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_
         try:
             await world.begin()
             async with world.scheduler():
-                beating = asyncio.create_task(world.beats(FakeWorker("call-a")))
+                beating = asyncio.create_task(world.send_heartbeats(FakeWorker("call-a")))
                 yield world
                 beating.cancel()
         finally:
@@ -248,76 +248,76 @@ async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_
 
     async with instance() as world:
         await world.submit("a")
-        run = (await world.accepted("a"))["a"]
-        assert (await world.ordered(run)).attempt == 1
+        run = (await world.wait_until_accepted("a"))["a"]
+        assert (await world.wait_for_dispatch(run)).attempt == 1
     async with instance() as world:
         tasks = partial(world.store.read, lambda tx: tx.tasks.list_by_run(RunId(run)))
         await wait_until(tasks, lambda rows: rows[0].attempt == 2, timeout_s=WITHIN_S)
 
 
 @pytest.mark.parametrize("world", ["light"], indirect=True)
-async def test_config_can_change_while_scheduler_runs(world: SchedulerTestbed) -> None:
+async def test_config_can_change_while_scheduler_runs(testbed: SchedulerTestbed) -> None:
     """With the initial dispatch timeout, the second dispatch would not arrive before the test times out."""
-    async with world.scheduler(refresh_config=lambda config: replace(config, dispatch_timeout=timedelta(seconds=1))):
-        await world.submit("k")
-        run = (await world.accepted("k"))["k"]
-        beating = asyncio.create_task(world.beats(FakeWorker("call-a")))
-        first, second = await world.ordered(run), await world.ordered(run)
+    async with testbed.scheduler(refresh_config=lambda config: replace(config, dispatch_timeout=timedelta(seconds=1))):
+        await testbed.submit("k")
+        run = (await testbed.wait_until_accepted("k"))["k"]
+        beating = asyncio.create_task(testbed.send_heartbeats(FakeWorker("call-a")))
+        first, second = await testbed.wait_for_dispatch(run), await testbed.wait_for_dispatch(run)
         assert first.attempt < second.attempt
         beating.cancel()
 
 
 async def test_large_run_is_planned_outside_scheduler_loop(
-    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (parts, commands):
         monkeypatch.setattr(module, "LARGE_RUN_TASKS", 100)
     names = [f"t{n}" for n in range(4_500)]
 
     async def comes_to(state: RunState) -> None:
-        loaded = lambda: world.store.read(lambda tx: tx.runs.load([run]))  # noqa: E731
+        loaded = lambda: testbed.store.read(lambda tx: tx.runs.load([run]))  # noqa: E731
         await wait_until(loaded, lambda runs: runs[run].state == state, timeout_s=WITHIN_S)
 
     async def want(what: CommandAction) -> None:
-        command = NewRunCommand(run, what, await world.store.now())
-        await world.store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        command = NewRunCommand(run, what, await testbed.store.now())
+        await testbed.store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
 
-    async with world.scheduler(planning_runner=world.planning_process):
-        await world.submit("large", names)
-        run = RunId((await world.accepted("large"))["large"])
-        await world.work("small")
+    async with testbed.scheduler(planning_runner=testbed.planning_process):
+        await testbed.submit("large", names)
+        run = RunId((await testbed.wait_until_accepted("large"))["large"])
+        await testbed.complete_run("small")
         await comes_to(RunState.RUNNING)
-        assert len(await world.store.read(lambda tx: tx.tasks.list_numbers(run))) == len(names)
+        assert len(await testbed.store.read(lambda tx: tx.tasks.list_numbers(run))) == len(names)
         await want("cancel")
         await comes_to(RunState.CANCELLED)
         await want("rerun")
         await comes_to(RunState.RUNNING)
-        counts = partial(world.store.read, lambda tx: tx.tasks.count_by_state(run))
+        counts = partial(testbed.store.read, lambda tx: tx.tasks.count_by_state(run))
         await wait_until(counts, lambda found: found.keys() <= {"ready", "dispatched"}, timeout_s=WITHIN_S)
 
 
 @pytest.mark.parametrize("unavailable", ["store", "broker"])
-async def test_scheduling_resumes_after_database_or_broker_outage(world: SchedulerTestbed, unavailable: str) -> None:
-    store = Cuttable(world.open(), StoreUnavailableError, "transact", "read")
-    broker = Cuttable(world.connect(), BrokerUnavailableError, "publish", "subscribe", "declare")
-    async with world.scheduler(store=store, broker=broker):
-        await world.work("before")
+async def test_scheduling_resumes_after_database_or_broker_outage(testbed: SchedulerTestbed, unavailable: str) -> None:
+    store = Disconnectable(testbed.open(), StoreUnavailableError, "transact", "read")
+    broker = Disconnectable(testbed.connect(), BrokerUnavailableError, "publish", "subscribe", "declare")
+    async with testbed.scheduler(store=store, broker=broker):
+        await testbed.complete_run("before")
         part = store if unavailable == "store" else broker
         part.cut = True
-        await world.submit("meanwhile")
-        await asyncio.wait_for(part.felt.wait(), WITHIN_S)
+        await testbed.submit("meanwhile")
+        await asyncio.wait_for(part.failed.wait(), WITHIN_S)
         part.cut = False
         if unavailable == "store":
-            await world.accepted("meanwhile")
-        await world.work("after")
-    runs = await world.store.read(
+            await testbed.wait_until_accepted("meanwhile")
+        await testbed.complete_run("after")
+    runs = await testbed.store.read(
         lambda tx: tx.runs.get_by_keys([RunKey("me", key) for key in ("before", "meanwhile", "after")])
     )
     assert len(runs) == 3
 
 
 async def test_failing_message_is_dead_lettered_and_others_are_applied(
-    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     strikes = itertools.count(1)
 
@@ -326,44 +326,46 @@ async def test_failing_message_is_dead_lettered_and_others_are_applied(
         raise ZeroDivisionError("what a message")
 
     monkeypatch.setitem(engine._MESSAGE_HANDLERS, ClaimBatch, fail)
-    await world.submit("a")
-    await world.broker.declare([topology.get_report_queue(0)])
-    await world.send("0", FakeWorker("w").claim(AttemptModel(run="0" * 16, n=0, attempt=1)))
-    await world.submit("b")
-    async with world.scheduler():
-        runs = await world.accepted("a", "b")
-        await world.work("c")
-    (dead_letters,) = await world.store.read(lambda tx: tx.diagnostics.list_dead_letters(10))
+    await testbed.submit("a")
+    await testbed.broker.declare([topology.get_report_queue(0)])
+    await testbed.send("0", FakeWorker("w").claim(AttemptModel(run="0" * 16, n=0, attempt=1)))
+    await testbed.submit("b")
+    async with testbed.scheduler():
+        runs = await testbed.wait_until_accepted("a", "b")
+        await testbed.complete_run("c")
+    (dead_letters,) = await testbed.store.read(lambda tx: tx.diagnostics.list_dead_letters(10))
     assert (dead_letters.kind, dead_letters.reason) == ("claims/1", "what a message")
     assert next(strikes) >= 4
-    assert len(await world.store.read(lambda tx: tx.runs.load(list(runs.values())))) == 2
+    assert len(await testbed.store.read(lambda tx: tx.runs.load(list(runs.values())))) == 2
 
 
 async def test_new_scheduler_grants_pending_claims_of_unknown_worker_immediately(
-    world: SchedulerTestbed, tmp_path: Path
+    testbed: SchedulerTestbed, tmp_path: Path
 ) -> None:
     executor, count = ScriptedExecutor(TaskKind.JOB), 20
     executor.actions = dict.fromkeys(range(count), run_forever)
-    who = WorkerIdentity(
+    identity = WorkerIdentity(
         WorkerName("job-a"), InstanceId("b1"), TaskKind.JOB, (), SiteLayout("local", tmp_path), count, "h"
     )
-    around = WorkerDependencies(world.connect(), KEYS.signer.get_verifier(), SystemClock(), Random(1), MemorySpool())
-    worker = WorkerService(executor, who, around, WorkerConfig(grace_s=0))
-    await world.broker.declare([topology.SUBMISSIONS_QUEUE, topology.get_dispatch_queue("job")])
+    dependencies = WorkerDependencies(
+        testbed.connect(), KEYS.signer.get_verifier(), SystemClock(), Random(1), MemorySpool()
+    )
+    worker = WorkerService(executor, identity, dependencies, WorkerConfig(grace_s=0))
+    await testbed.broker.declare([topology.SUBMISSIONS_QUEUE, topology.get_dispatch_queue("job")])
     workflow = {"workflow": "w", "tasks": {f"t{number}": job() for number in range(count)}}
-    async with world.scheduler("one"):
-        await world.send("submissions", SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="a")]))
-        run = RunId((await world.accepted("a"))["a"])
-        await world.send(
+    async with testbed.scheduler("one"):
+        await testbed.send("submissions", SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="a")]))
+        run = RunId((await testbed.wait_until_accepted("a"))["a"])
+        await testbed.send(
             "heartbeat", FakeWorker("job-a", TaskKind.JOB, slots=count).heartbeat(), topology.CONTROL_EXCHANGE
         )
         await wait_until(
-            lambda: world.store.read(lambda tx: tx.tasks.list_by_run(run)),
+            lambda: testbed.store.read(lambda tx: tx.tasks.list_by_run(run)),
             lambda rows: {row.state for row in rows} == {TaskState.DISPATCHED}, timeout_s=WITHIN_S,
         )  # fmt: skip
     working = asyncio.create_task(worker.run())
     await wait_until(lambda: len(worker._claims._pending) >= count, timeout_s=WITHIN_S)
-    async with world.scheduler("two"):
+    async with testbed.scheduler("two"):
         async with asyncio.timeout(8):  # Before the worker would repeat its claims.
             await executor.wait_until(lambda: len(executor.started) == count)
         worker.stop()
@@ -372,7 +374,7 @@ async def test_new_scheduler_grants_pending_claims_of_unknown_worker_immediately
 
 
 async def test_failing_log_batches_are_dropped_without_reloading_state_for_each(
-    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loads: list[None] = []
     load = engine.SchedulerEngine.load
@@ -387,31 +389,31 @@ async def test_failing_log_batches_are_dropped_without_reloading_state_for_each(
     monkeypatch.setitem(engine._MESSAGE_HANDLERS, LogBatch, fail)
     monkeypatch.setattr(engine.SchedulerEngine, "load", count)
     chunk = LogChunk(run="0" * 16, n=0, attempt=1, token="0" * 32, stream="stdout", offset=0, text="")
-    await world.broker.declare([topology.get_report_queue(0)])
+    await testbed.broker.declare([topology.get_report_queue(0)])
     for _ in range(100):
-        await world.send("0", LogBatch(worker="w", instance_id="b", chunks=[chunk]))
-    async with world.scheduler():
-        await world.work("a")
-    assert await world.store.read(lambda tx: tx.diagnostics.list_dead_letters(10)) == []
+        await testbed.send("0", LogBatch(worker="w", instance_id="b", chunks=[chunk]))
+    async with testbed.scheduler():
+        await testbed.complete_run("a")
+    assert await testbed.store.read(lambda tx: tx.diagnostics.list_dead_letters(10)) == []
     assert len(loads) < 100
 
 
 @pytest.mark.parametrize("archiving", [True, False])
 async def test_finished_runs_are_deleted_by_retention_policy(
-    world: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
+    testbed: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
 ) -> None:
     monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
     directory = tmp_path / "archive"
     keeping = RetentionPolicy(
         run_retention=timedelta(seconds=1), archive=ArchiveWriter(directory, "one") if archiving else None
     )
-    async with world.scheduler(get_retention=lambda _: keeping):
-        await world.work("a")
-        await world.submit("open")
-        open_run = (await world.accepted("open"))["open"]
-        await wait_for_runs(world, {open_run})
-        await world.work("a")  # The idempotency key can be used again.
-        await wait_for_runs(world, {open_run})
+    async with testbed.scheduler(get_retention=lambda _: keeping):
+        await testbed.complete_run("a")
+        await testbed.submit("open")
+        open_run = (await testbed.wait_until_accepted("open"))["open"]
+        await wait_for_runs(testbed, {open_run})
+        await testbed.complete_run("a")  # The idempotency key can be used again.
+        await wait_for_runs(testbed, {open_run})
     archived = {run for run, _ in ArchiveReader(directory).iter_runs()}
     assert len(archived) == (2 if archiving else 0)
     for run in archived:
@@ -419,7 +421,7 @@ async def test_finished_runs_are_deleted_by_retention_policy(
 
 
 async def test_runs_are_kept_if_archiving_fails(
-    world: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    testbed: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
     (tmp_path / "file").write_text("")
@@ -427,13 +429,13 @@ async def test_runs_are_kept_if_archiving_fails(
         run_retention=timedelta(microseconds=1), archive=ArchiveWriter(tmp_path / "file" / "archive", "one")
     )
     with capture_logs() as text:
-        async with world.scheduler(get_retention=lambda _: keeping):
-            await world.work("a")
+        async with testbed.scheduler(get_retention=lambda _: keeping):
+            await testbed.complete_run("a")
             await wait_until(
                 lambda: any(line["event"].startswith("cannot archive") for line in text), timeout_s=WITHIN_S
             )
-            await world.work("b")  # Scheduling continues.
-    assert len(await world.store.read(lambda tx: tx.runs.list(RunFilter()))) == 2
+            await testbed.complete_run("b")  # Scheduling continues.
+    assert len(await testbed.store.read(lambda tx: tx.runs.list(RunFilter()))) == 2
 
 
 class SkewedClock(SystemClock):
@@ -445,13 +447,13 @@ class SkewedClock(SystemClock):
 
 
 @pytest.mark.parametrize("days", [-1, 1])
-async def test_scheduler_with_skewed_clock_uses_database_time(world: SchedulerTestbed, days: int) -> None:
-    async with world.scheduler(clock=SkewedClock(days)):
-        await world.work("a")
-    (run,) = await world.store.read(lambda tx: tx.runs.list(RunFilter()))
+async def test_scheduler_with_skewed_clock_uses_database_time(testbed: SchedulerTestbed, days: int) -> None:
+    async with testbed.scheduler(clock=SkewedClock(days)):
+        await testbed.complete_run("a")
+    (run,) = await testbed.store.read(lambda tx: tx.runs.list(RunFilter()))
     assert run.finished_at is not None
     assert abs(run.finished_at - datetime.now(UTC)) < timedelta(minutes=5)
-    reported = await world.store.read(lambda tx: tx.alerts.list_unprocessed(10))
+    reported = await testbed.store.read(lambda tx: tx.alerts.list_unprocessed(10))
     assert [row.alert.kind for row in reported] == ["clock-skew"]
 
 
@@ -463,91 +465,91 @@ async def wait_for_runs(world: SchedulerTestbed, runs: set[str]) -> None:
     )  # fmt: skip
 
 
-async def owners(world: SchedulerTestbed) -> set[str | None]:
+async def get_leaders(world: SchedulerTestbed) -> set[str | None]:
     return {row.leader for row in await world.store.read(lambda tx: tx.shards.list_all())}
 
 
-async def wait_for_owner(world: SchedulerTestbed, name: str) -> None:
-    await wait_for_owners(world, {name})
+async def wait_for_leader(world: SchedulerTestbed, name: str) -> None:
+    await wait_for_leaders(world, {name})
 
 
-async def wait_for_owners(world: SchedulerTestbed, names: set[str]) -> None:
-    await wait_until(lambda: owners(world), lambda found: found == names, timeout_s=WITHIN_S)
+async def wait_for_leaders(world: SchedulerTestbed, names: set[str]) -> None:
+    await wait_until(lambda: get_leaders(world), lambda found: found == names, timeout_s=WITHIN_S)
 
 
-async def test_second_scheduler_gets_its_share_and_takes_over_when_first_stops(world: SchedulerTestbed) -> None:
-    async with world.scheduler("one"):
-        await world.work("a")
-        second = world.scheduler("two")
+async def test_second_scheduler_gets_its_share_and_takes_over_when_first_stops(testbed: SchedulerTestbed) -> None:
+    async with testbed.scheduler("one"):
+        await testbed.complete_run("a")
+        second = testbed.scheduler("two")
         await second.__aenter__()
         try:
-            await wait_for_owners(world, {"one", "two"})
+            await wait_for_leaders(testbed, {"one", "two"})
             for n in range(5):  # Enough runs to cover both shards.
-                await world.work(f"b{n}")
+                await testbed.complete_run(f"b{n}")
         except BaseException:
             await second.__aexit__(None, None, None)
             raise
     try:
-        await wait_for_owner(world, "two")
-        await world.work("c")
+        await wait_for_leader(testbed, "two")
+        await testbed.complete_run("c")
     finally:
         await second.__aexit__(None, None, None)
-    assert await world.store.read(lambda tx: tx.schedulers.list_all()) == []
+    assert await testbed.store.read(lambda tx: tx.schedulers.list_all()) == []
 
 
 async def test_run_accepted_for_other_scheduler_is_dispatched_immediately(
-    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(polling, "POLL_INTERVAL", timedelta(seconds=20))  # Too long for polling to find the run.
-    async with world.scheduler("one"), world.scheduler("two"):
-        await wait_for_owners(world, {"one", "two"})
+    async with testbed.scheduler("one"), testbed.scheduler("two"):
+        await wait_for_leaders(testbed, {"one", "two"})
         for n in range(6):
-            await asyncio.wait_for(world.work(f"r{n}"), 10)
+            await asyncio.wait_for(testbed.complete_run(f"r{n}"), 10)
 
 
-async def test_shards_of_dead_scheduler_are_taken_over_after_lease_expires(world: SchedulerTestbed) -> None:
-    store = Cuttable(world.open(), StoreUnavailableError, "transact", "read")
-    async with world.scheduler("one", store=store):
-        await world.work("a")
+async def test_shards_of_dead_scheduler_are_taken_over_after_lease_expires(testbed: SchedulerTestbed) -> None:
+    store = Disconnectable(testbed.open(), StoreUnavailableError, "transact", "read")
+    async with testbed.scheduler("one", store=store):
+        await testbed.complete_run("a")
         store.cut = True  # The scheduler cannot release its shards either.
-    assert await owners(world) == {"one"}
-    async with world.scheduler("two"):
-        await wait_for_owner(world, "two")
-        await world.work("b")
+    assert await get_leaders(testbed) == {"one"}
+    async with testbed.scheduler("two"):
+        await wait_for_leader(testbed, "two")
+        await testbed.complete_run("b")
 
 
-async def test_slowly_starting_scheduler_is_not_considered_dead(world: SchedulerTestbed) -> None:
+async def test_slowly_starting_scheduler_is_not_considered_dead(testbed: SchedulerTestbed) -> None:
     there = asyncio.Event()
 
-    class Slow(Cuttable):
+    class Slow(Disconnectable):
         async def subscribe(self, *given: Any, **named: Any) -> Any:
             await there.wait()
             return await self._part.subscribe(*given, **named)
 
-    async with world.scheduler(broker=Slow(world.connect(), BrokerUnavailableError)):
-        await wait_for_owner(world, "one")
-        async with world.scheduler("two"):
+    async with testbed.scheduler(broker=Slow(testbed.connect(), BrokerUnavailableError)):
+        await wait_for_leader(testbed, "one")
+        async with testbed.scheduler("two"):
             beats = lambda tx: {row.name: row.heartbeat for row in tx.schedulers.list_all()}.get("two", 0)  # noqa: E731
-            await wait_until(lambda: world.store.read(beats), lambda beat: beat > 12)  # Three lease periods.
-            assert await owners(world) == {"one"}
+            await wait_until(lambda: testbed.store.read(beats), lambda beat: beat > 12)  # Three lease periods.
+            assert await get_leaders(testbed) == {"one"}
             there.set()
-            await wait_for_owners(world, {"one", "two"})
+            await wait_for_leaders(testbed, {"one", "two"})
 
 
-async def test_fenced_scheduler_reacquires_shards_with_new_epoch(world: SchedulerTestbed) -> None:
-    async with world.scheduler("one"):
-        await world.work("a")
-        rows = await world.store.read(lambda tx: tx.shards.list_all())
+async def test_fenced_scheduler_reacquires_shards_with_new_epoch(testbed: SchedulerTestbed) -> None:
+    async with testbed.scheduler("one"):
+        await testbed.complete_run("a")
+        rows = await testbed.store.read(lambda tx: tx.shards.list_all())
         await wait_until(  # Retry, because taking the shards fails if the leader renews them after they were read.
-            lambda: world.store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "thief")),
+            lambda: testbed.store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "thief")),
             lambda taken: len(taken) == SHARDS,
         )
-        await world.submit("b")
-        await wait_for_owner(world, "one")  # The "thief" never renews its lease, so the lease expires.
-        await world.accepted("b")
-        await world.work("c")
+        await testbed.submit("b")
+        await wait_for_leader(testbed, "one")  # The "thief" never renews its lease, so the lease expires.
+        await testbed.wait_until_accepted("b")
+        await testbed.complete_run("c")
         assert (
-            min(row.epoch for row in await world.store.read(lambda tx: tx.shards.list_all()))
+            min(row.epoch for row in await testbed.store.read(lambda tx: tx.shards.list_all()))
             > max(r.epoch for r in rows) + 1
         )
 
@@ -555,27 +557,27 @@ async def test_fenced_scheduler_reacquires_shards_with_new_epoch(world: Schedule
 @pytest.mark.rabbitmq
 @pytest.mark.postgresql
 @pytest.mark.parametrize("world", [REAL], indirect=True)
-async def test_database_crash_loses_no_submission(world: SchedulerTestbed, postgresql: PostgreSQLServer) -> None:
-    async with world.scheduler():
-        await world.work("a")
+async def test_database_crash_loses_no_submission(testbed: SchedulerTestbed, postgresql: PostgreSQLServer) -> None:
+    async with testbed.scheduler():
+        await testbed.complete_run("a")
         postgresql.kill()
         try:
-            await world.submit("b")
+            await testbed.submit("b")
         finally:
             postgresql.start()
-        await world.accepted("b")
-        await world.work("c")
+        await testbed.wait_until_accepted("b")
+        await testbed.complete_run("c")
 
 
-async def test_run_time_statistics_are_saved_on_shutdown(world: SchedulerTestbed) -> None:
-    async with world.scheduler():
-        await world.work("one")
-        assert await world.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {}
-    assert await world.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {"a": MIN_RUN_TIME_S}
+async def test_run_time_statistics_are_saved_on_shutdown(testbed: SchedulerTestbed) -> None:
+    async with testbed.scheduler():
+        await testbed.complete_run("one")
+        assert await testbed.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {}
+    assert await testbed.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {"a": MIN_RUN_TIME_S}
 
 
 async def test_large_outbox_is_sent_completely_in_batches(
-    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (engine, service):
         monkeypatch.setattr(module, "OUTBOX_BATCH_SIZE", 10)
@@ -586,34 +588,34 @@ async def test_large_outbox_is_sent_completely_in_batches(
         )
         for number in range(35)
     ]
-    await world.store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(outgoing=left))))
-    async with world.scheduler():
+    await testbed.store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(outgoing=left))))
+    async with testbed.scheduler():
         sent: set[str] = set()
         async with asyncio.timeout(WITHIN_S):
             while len(sent) < len(left):
-                deliveries = await world.events.receive(100)
-                await world.events.ack(deliveries)
+                deliveries = await testbed.events.receive(100)
+                await testbed.events.ack(deliveries)
                 sent |= {delivery.message_id for delivery in deliveries} & {message.message_id for _, message in left}
-        await world.work("a")
+        await testbed.complete_run("a")
 
 
 async def test_unavailable_broker_pauses_ticks_and_loses_nothing(
-    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+    testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publisher, "MAX_UNSENT", 1)
-    broker = Cuttable(world.connect(), BrokerUnavailableError, "publish")
-    async with world.scheduler(broker=broker):
-        await world.work("before")
+    broker = Disconnectable(testbed.connect(), BrokerUnavailableError, "publish")
+    async with testbed.scheduler(broker=broker):
+        await testbed.complete_run("before")
         broker.cut = True
-        await world.submit("during")
+        await testbed.submit("during")
         async with asyncio.timeout(WITHIN_S):
-            await broker.felt.wait()
+            await broker.failed.wait()
         keys = [f"k{number}" for number in range(40)]
         for key in keys:
-            await world.submit(key)
+            await testbed.submit(key)
         await asyncio.sleep(0.5)  # Long enough for a tick, which must not happen.
-        assert await world.known(keys) == 0
+        assert await testbed.count_runs(keys) == 0
         broker.cut = False
-        await wait_until(lambda: world.known(keys), lambda known: known == len(keys), timeout_s=WITHIN_S)
-        await world.submit("after")
-        await world.accepted("after")
+        await wait_until(lambda: testbed.count_runs(keys), lambda known: known == len(keys), timeout_s=WITHIN_S)
+        await testbed.submit("after")
+        await testbed.wait_until_accepted("after")

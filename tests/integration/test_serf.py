@@ -162,11 +162,11 @@ async def test_wrong_key_is_rejected_and_not_shown(serf_agent, key):
 
 async def test_key_appears_in_no_log_or_repr(serf_agent, caplog):
     caplog.set_level(logging.DEBUG)
-    gossip = open_membership(serf_agent.rpc_url)
+    membership = open_membership(serf_agent.rpc_url)
     async with await client_of(serf_agent) as client:
-        await gossip.list_members()
-        displayed = repr(client) + repr(vars(client)) + repr(gossip) + repr(vars(gossip)) + caplog.text
-    await gossip.close()
+        await membership.list_members()
+        displayed = repr(client) + repr(vars(client)) + repr(membership) + repr(vars(membership)) + caplog.text
+    await membership.close()
     assert serf_agent.rpc_auth not in displayed
 
 
@@ -209,7 +209,7 @@ async def test_frozen_agent_causes_timeout_error(tmp_path):
 
 
 async def test_late_response_is_dropped():
-    async with odd_agent(late_answers) as port:
+    async with run_fake_agent(late_answers) as port:
         timeouts = timedelta(milliseconds=100)
         async with await SerfClient.connect("127.0.0.1", port, response_timeout=timeouts) as client:
             with pytest.raises(SerfTimeoutError):
@@ -218,7 +218,7 @@ async def test_late_response_is_dropped():
 
 
 async def test_non_serf_server_raises_error_instead_of_hanging():
-    async with odd_agent(speaks_http) as port:
+    async with run_fake_agent(speaks_http) as port:
         with pytest.raises((SerfProtocolError, SerfConnectionError)):
             await SerfClient.connect("127.0.0.1", port)
 
@@ -245,12 +245,12 @@ async def test_slow_reader_gets_buffered_events_then_overflow_error(monkeypatch)
 class MembershipObserver:
     """Watches membership changes as the gossip service does, and lets a test wait for events."""
 
-    def __init__(self, gossip: SerfMembership) -> None:
-        self.picture = MembershipSnapshot()
+    def __init__(self, membership: SerfMembership) -> None:
+        self.snapshot = MembershipSnapshot()
         self.notices: list[MembershipEvent] = []
-        self.fulls = 0
-        self.absences = 0
-        self._gossip = gossip
+        self.snapshot_count = 0
+        self.outage_count = 0
+        self._gossip = membership
         self._changed = asyncio.Condition()
 
     async def listen(self) -> None:
@@ -258,14 +258,14 @@ class MembershipObserver:
             with suppress(MembershipUnavailableError):
                 async for change in self._gossip.watch_changes():
                     await self._take(change)
-            self.absences += 1
+            self.outage_count += 1
             await asyncio.sleep(0.1)
 
     async def _take(self, change: MembershipChange) -> None:
         async with self._changed:
-            self.picture, notices = apply_membership_change(self.picture, change)
+            self.snapshot, notices = apply_membership_change(self.snapshot, change)
             self.notices += notices
-            self.fulls += change.is_snapshot
+            self.snapshot_count += change.is_snapshot
             self._changed.notify_all()
 
     async def until(self, condition: Callable[[MembershipObserver], bool], *, within_s: float = 60.0) -> None:
@@ -273,26 +273,26 @@ class MembershipObserver:
             await self._changed.wait_for(lambda: condition(self))
 
     async def wait_for_event(self, name: str, updates: MembershipEventType, *, within_s: float = 60.0) -> Member:
-        await self.until(lambda listener: (name, updates) in listener.list_events, within_s=within_s)
-        return self.picture.members[name]
+        await self.until(lambda listener: (name, updates) in listener.seen_events, within_s=within_s)
+        return self.snapshot.members[name]
 
     @property
-    def list_events(self) -> set[tuple[str, MembershipEventType]]:
+    def seen_events(self) -> set[tuple[str, MembershipEventType]]:
         return {(notice.member.name, notice.type) for notice in self.notices}
 
 
 @asynccontextmanager
 async def observe_membership(url: str) -> AsyncIterator[MembershipObserver]:
-    gossip = open_membership(url)
-    assert isinstance(gossip, SerfMembership)
-    listener = MembershipObserver(gossip)
+    membership = open_membership(url)
+    assert isinstance(membership, SerfMembership)
+    listener = MembershipObserver(membership)
     listening = asyncio.create_task(listener.listen())
     try:
         yield listener
     finally:
         listening.cancel()
         await asyncio.wait([listening])
-        await gossip.close()
+        await membership.close()
 
 
 @pytest.mark.slow
@@ -315,7 +315,7 @@ async def test_joins_tag_changes_failures_and_leaves_are_observed(tmp_path):
 
         beside_second = open_membership(second.rpc_url)
         await beside_second.set_tags({"free": "3", "role": None})
-        await listener.until(lambda listener: listener.picture.members["second"].tags == {"free": "3"}, within_s=10)
+        await listener.until(lambda listener: listener.snapshot.members["second"].tags == {"free": "3"}, within_s=10)
         await beside_second.close()
 
         second.kill()
@@ -325,7 +325,7 @@ async def test_joins_tag_changes_failures_and_leaves_are_observed(tmp_path):
         await beside_third.leave()
         left = await listener.wait_for_event("third", MembershipEventType.LEFT, within_s=15)
         assert left.status is MemberStatus.LEFT
-        assert ("third", MembershipEventType.FAILED) not in listener.list_events
+        assert ("third", MembershipEventType.FAILED) not in listener.seen_events
 
         async with await client_of(first) as beside_first:
             await beside_first.force_leave("second")
@@ -339,15 +339,15 @@ async def test_joins_tag_changes_failures_and_leaves_are_observed(tmp_path):
 async def test_agent_down_at_startup_is_used_once_it_starts(tmp_path):
     agent = SerfAgent(tmp_path, "late")
     async with observe_membership(agent.rpc_url) as listener:
-        gossip = open_membership(agent.rpc_url)
+        membership = open_membership(agent.rpc_url)
         with pytest.raises(MembershipUnavailableError, match="cannot be reached"):
-            await gossip.get_local_name()
+            await membership.get_local_name()
         try:
             await asyncio.to_thread(agent.start)
             await listener.wait_for_event("late", MembershipEventType.JOINED)
-            assert await gossip.get_local_name() == "late"
+            assert await membership.get_local_name() == "late"
         finally:
-            await gossip.close()
+            await membership.close()
             await asyncio.to_thread(agent.stop)
 
 
@@ -355,47 +355,47 @@ async def test_restarted_agent_sends_new_snapshot(tmp_path):
     async with run_server(SerfAgent(tmp_path, "again")) as agent, observe_membership(agent.rpc_url) as listener:
         beside = open_membership(agent.rpc_url)
         await beside.set_tags({"free": "3"})
-        await listener.until(lambda listener: "again" in listener.picture.alive_names)
-        absences, fulls = listener.absences, listener.fulls
+        await listener.until(lambda listener: "again" in listener.snapshot.alive_names)
+        absences, fulls = listener.outage_count, listener.snapshot_count
         agent.kill()
         with pytest.raises(MembershipUnavailableError):
             await beside.set_tags({"free": "2"})
         await asyncio.to_thread(agent.start)
-        await listener.until(lambda listener: listener.absences > absences and listener.fulls > fulls)
+        await listener.until(lambda listener: listener.outage_count > absences and listener.snapshot_count > fulls)
         await beside.set_tags({"free": "2"})
-        await listener.until(lambda listener: listener.picture.members["again"].tags == {"free": "2"}, within_s=10)
+        await listener.until(lambda listener: listener.snapshot.members["again"].tags == {"free": "2"}, within_s=10)
         await beside.close()
 
 
 async def test_frozen_agent_fails_watch_at_next_snapshot(tmp_path):
     async with run_server(SerfAgent(tmp_path, "frozen")) as agent:
         soon = timedelta(milliseconds=200)
-        gossip = SerfMembership(
+        membership = SerfMembership(
             "127.0.0.1", agent.rpc_port, auth_key=agent.rpc_auth, snapshot_interval=soon, response_timeout=soon
         )
-        async with asyncio.timeout(10), aclosing(gossip.watch_changes()) as changes:
+        async with asyncio.timeout(10), aclosing(membership.watch_changes()) as changes:
             await anext(changes)
             agent.pause()
             with pytest.raises(MembershipUnavailableError, match="did not answer members"):
                 async for _ in changes:
                     pass
             agent.unpause()
-            await wait_until(lambda: are_there(gossip))
-        await gossip.close()
+            await wait_until(lambda: has_members(membership))
+        await membership.close()
 
 
 async def test_wrong_key_error_names_setting(serf_agent):
-    gossip = SerfMembership("127.0.0.1", serf_agent.rpc_port, auth_key="wrong")
-    for requester in (gossip.list_members(), gossip.set_tags({"a": "b"}), anext(gossip.watch_changes())):
+    membership = SerfMembership("127.0.0.1", serf_agent.rpc_port, auth_key="wrong")
+    for requester in (membership.list_members(), membership.set_tags({"a": "b"}), anext(membership.watch_changes())):
         with pytest.raises(MembershipUnavailableError, match=r"rejected the key: .*WARRENER_GOSSIP") as caught:
             await requester
         assert "wrong" not in str(caught.value)
-    await gossip.close()
+    await membership.close()
 
 
-async def are_there(gossip: SerfMembership) -> bool:
+async def has_members(membership: SerfMembership) -> bool:
     try:
-        return bool(await gossip.list_members())
+        return bool(await membership.list_members())
     except MembershipUnavailableError:
         return False
 
@@ -405,10 +405,10 @@ async def are_there(gossip: SerfMembership) -> bool:
 
 async def test_publisher_continues_across_agent_restart(tmp_path):
     agent = SerfAgent(tmp_path, "lonely")
-    gossip, broker = open_membership(agent.rpc_url), MemoryBroker()
+    membership, broker = open_membership(agent.rpc_url), MemoryBroker()
     listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=1000)
     service = MembershipPublisher(
-        membership=gossip, broker=broker, process_id="gossip-1", rng=Random(1), initial_backoff_s=0.05
+        membership=membership, broker=broker, process_id="gossip-1", rng=Random(1), initial_backoff_s=0.05
     )
 
     async def received(status: str, **tags: str) -> None:
@@ -423,7 +423,7 @@ async def test_publisher_continues_across_agent_restart(tmp_path):
         async with asyncio.timeout(60):
             await asyncio.to_thread(agent.start)
             await received("alive")
-            await gossip.set_tags({"free": "3"})
+            await membership.set_tags({"free": "3"})
             await received("alive", free="3")
             body = encode(HeartbeatRequest())
             await broker.publish(
@@ -438,7 +438,7 @@ async def test_publisher_continues_across_agent_restart(tmp_path):
         running.cancel()
         await asyncio.wait([running])
         await broker.close()
-        await gossip.close()
+        await membership.close()
         await asyncio.to_thread(agent.stop)
 
 
@@ -446,7 +446,7 @@ async def test_publisher_continues_across_agent_restart(tmp_path):
 
 
 @asynccontextmanager
-async def odd_agent(talk) -> AsyncIterator[int]:
+async def run_fake_agent(talk) -> AsyncIterator[int]:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await talk(reader, writer)
         writer.close()

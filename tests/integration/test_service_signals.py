@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.runtime import crash_points
 from warrener_services import job_submission
 
-PROGRAM = """
+SERVICE_SCRIPT = """
 import asyncio, sys
 from datetime import timedelta
 from warrener.core.errors import InvalidSettingsError, BrokerUnavailableError
@@ -33,28 +33,28 @@ sys.exit(run_until_stopped(main, name="program", stop_timeout=timedelta(seconds=
 
 def start(body: str, seconds: float = 20, **env: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-c", PROGRAM.format(body=body, seconds=seconds)],
+        [sys.executable, "-c", SERVICE_SCRIPT.format(body=body, seconds=seconds)],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, **env},
     )  # fmt: skip
 
 
-def ended(program: subprocess.Popen[str]) -> tuple[int, str]:
-    _, errors = program.communicate(timeout=30)
-    return program.returncode, errors
+def ended(process: subprocess.Popen[str]) -> tuple[int, str]:
+    _, errors = process.communicate(timeout=30)
+    return process.returncode, errors
 
 
 def started(body: str, seconds: float = 20) -> subprocess.Popen[str]:
-    program = start(body, seconds)
-    assert program.stdout is not None
-    assert program.stdout.readline() == "up\n"
-    return program
+    process = start(body, seconds)
+    assert process.stdout is not None
+    assert process.stdout.readline() == "up\n"
+    return process
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_first_signal_stops_service_gracefully(number: signal.Signals) -> None:
-    program = started("await asyncio.Event().wait()")
-    program.send_signal(number)
-    assert ended(program)[0] == 0
+    process = started("await asyncio.Event().wait()")
+    process.send_signal(number)
+    assert ended(process)[0] == 0
 
 
 FORKING = """
@@ -86,23 +86,23 @@ STUBBORN = """
 
 
 def test_second_signal_forces_exit_unless_it_immediately_follows_first() -> None:
-    program = started(STUBBORN.strip())
-    program.send_signal(signal.SIGTERM)
-    assert program.stdout is not None
-    assert program.stdout.readline() == "no\n"
-    program.send_signal(signal.SIGTERM)
+    process = started(STUBBORN.strip())
+    process.send_signal(signal.SIGTERM)
+    assert process.stdout is not None
+    assert process.stdout.readline() == "no\n"
+    process.send_signal(signal.SIGTERM)
     with pytest.raises(subprocess.TimeoutExpired):
-        program.wait(0.6)
-    program.send_signal(signal.SIGTERM)
-    code, errors = ended(program)
+        process.wait(0.6)
+    process.send_signal(signal.SIGTERM)
+    code, errors = ended(process)
     assert code == 1
     assert "received a second signal" in errors
 
 
 def test_service_exits_when_stop_timeout_expires() -> None:
-    program = started(STUBBORN.strip(), seconds=0.2)
-    program.send_signal(signal.SIGTERM)
-    code, errors = ended(program)
+    process = started(STUBBORN.strip(), seconds=0.2)
+    process.send_signal(signal.SIGTERM)
+    code, errors = ended(process)
     assert code == 1
     assert "the stop timeout expired" in errors
 
@@ -130,9 +130,9 @@ def test_unexpected_error_is_logged_as_json_with_traceback_without_passwords() -
 
 def test_armed_crash_point_kills_process_on_requested_pass() -> None:
     body = 'for n in range(3): print(n, flush=True); crash_point("worker.spooled")'
-    program = start(body, WARRENER_CRASH_AT="worker.spooled:2")
-    output, _ = program.communicate(timeout=30)
-    assert (program.returncode, output) == (137, "up\n0\n1\n")
+    process = start(body, WARRENER_CRASH_AT="worker.spooled:2")
+    output, _ = process.communicate(timeout=30)
+    assert (process.returncode, output) == (137, "up\n0\n1\n")
     code, errors = ended(start("pass", WARRENER_CRASH_AT="worker.spoiled"))
     assert code == 2
     assert "no crash point 'worker.spoiled'" in errors

@@ -44,7 +44,7 @@ class SftpTestbed:
         self.hosts = SshConnectionPool(client or server.client)
         self.transfer = SftpTransfer(roots, self.hosts)
 
-    async def fetched(self, name: str = "a") -> str:
+    async def fetch_text(self, name: str = "a") -> str:
         await fetch_file(self.transfer, f"{self.url}/{name}", self.run / "a")
         return (self.run / "a").read_text()
 
@@ -66,13 +66,13 @@ async def test_transfers_to_one_host_share_one_connection(testbed: SftpTestbed) 
 
 
 async def test_lost_connection_is_reopened(sshd: SshServer, testbed: SftpTestbed) -> None:
-    assert await testbed.fetched() == "there"
+    assert await testbed.fetch_text() == "there"
     server = sshd.process
     (connection,) = testbed.transfer._hosts._connections.values()
     for pid in list_descendants(server.pid):
         os.kill(pid, signal.SIGKILL)
     await connection.wait_closed()
-    assert await testbed.fetched() == "there"
+    assert await testbed.fetch_text() == "there"
 
 
 async def test_symlink_out_of_root_is_rejected(testbed: SftpTestbed, tmp_path: Path) -> None:
@@ -81,7 +81,7 @@ async def test_symlink_out_of_root_is_rejected(testbed: SftpTestbed, tmp_path: P
     (testbed.archive / "out").symlink_to(tmp_path)
     for name in ("link", "out/secret"):
         with pytest.raises(TaskFailedError, match="is outside") as failed:
-            await testbed.fetched(name)
+            await testbed.fetch_text(name)
         assert failed.value.cause is FailureCause.REJECTED
     with pytest.raises(TaskFailedError, match="is outside"):
         await deliver_file(testbed.transfer, testbed.run / "b", f"{testbed.url}/out/new/b")
@@ -117,10 +117,10 @@ async def test_login_is_refused_if_host_key_changed(sshd: SshServer, tmp_path: P
     (client / "known_hosts").write_text(f"[127.0.0.1]:{sshd.port} {key}")
     place = SftpTestbed(tmp_path, sshd, client)
     with pytest.raises(TaskFailedError, match="its host key is missing from"):
-        await place.fetched()
+        await place.fetch_text()
     (client / "known_hosts").unlink()
     with pytest.raises(TaskFailedError, match="known_hosts is missing"):
-        await place.fetched()
+        await place.fetch_text()
 
 
 async def test_failed_login_is_not_retried_immediately(sshd: SshServer, tmp_path: Path) -> None:
@@ -129,9 +129,9 @@ async def test_failed_login_is_not_retried_immediately(sshd: SshServer, tmp_path
     (client / "id_ed25519").unlink()
     place = SftpTestbed(tmp_path, sshd, client)
     with pytest.raises(TaskFailedError, match="rejected the login"):
-        await place.fetched()
+        await place.fetch_text()
     with pytest.raises(TaskFailedError, match="To avoid a ban"):
-        await place.fetched()
+        await place.fetch_text()
 
 
 async def test_key_with_passphrase_is_skipped(sshd: SshServer, tmp_path: Path) -> None:
@@ -139,18 +139,18 @@ async def test_key_with_passphrase_is_skipped(sshd: SshServer, tmp_path: Path) -
     shutil.copytree(sshd.client, client)
     asyncssh.generate_private_key("ssh-ed25519").write_private_key(client / "id_a", "pkcs8-pem", passphrase="burrow")
     place = SftpTestbed(tmp_path, sshd, client)
-    assert await place.fetched() == "there"
+    assert await place.fetch_text() == "there"
     await place.hosts.close()
     (client / "id_ed25519").unlink()
     with pytest.raises(TaskFailedError, match="has a passphrase"):
-        await SftpTestbed(tmp_path, sshd, client).fetched()
+        await SftpTestbed(tmp_path, sshd, client).fetch_text()
 
 
 async def test_error_reports_that_no_roots_are_configured(sshd: SshServer, tmp_path: Path) -> None:
     place = SftpTestbed(tmp_path, sshd)
     place.transfer._roots = []
     with pytest.raises(TaskFailedError, match=r"\(none\)"):
-        await place.fetched()
+        await place.fetch_text()
 
 
 @pytest.mark.parametrize("way", ["fetch", "deliver"])
@@ -176,14 +176,14 @@ async def test_transfer_resumes_after_disconnect(sshd: SshServer, testbed: SftpT
 async def test_transfer_times_out_if_host_hangs(
     sshd: SshServer, testbed: SftpTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert await testbed.fetched() == "there"
+    assert await testbed.fetch_text() == "there"
     session, *_ = list_descendants(sshd.process.pid)
     os.kill(session, signal.SIGSTOP)
     monkeypatch.setattr("warrener.ssh.connections._SFTP_TIMEOUT_S", 0.5)
     with pytest.raises(TaskFailedError, match="too slow"):
-        await testbed.fetched()
+        await testbed.fetch_text()
     monkeypatch.undo()
-    assert await testbed.fetched() == "there"
+    assert await testbed.fetch_text() == "there"
     os.kill(session, signal.SIGKILL)
 
 

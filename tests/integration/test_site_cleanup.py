@@ -34,7 +34,7 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.retention import serve_run_end_requests
 
 NOW = SystemClock().now()
-KEEP = timedelta(milliseconds=1)
+RETENTION = timedelta(milliseconds=1)
 
 
 async def store_with_runs(url: str, states: dict[str, timedelta | None]) -> tuple[Store, list[RunId]]:
@@ -52,22 +52,22 @@ async def store_with_runs(url: str, states: dict[str, timedelta | None]) -> tupl
     return store, [run.id for run in runs]
 
 
-def housekeeper(site: SiteLayout, broker: MemoryBroker, keys: Path, name: str = "w1") -> PeriodicSiteCleaner:
+def make_cleaner(site: SiteLayout, broker: MemoryBroker, keys: Path, name: str = "w1") -> PeriodicSiteCleaner:
     return PeriodicSiteCleaner(
         site,
         WorkerName(name),
         broker=broker,
         verifier=read_verifier(keys),
         rng=Random(name),
-        get_retention=lambda: KEEP,
+        get_retention=lambda: RETENTION,
     )
 
 
 async def make_old_run_dir(site: SiteLayout, run: RunId) -> None:
-    """Create a run directory, and wait until it is older than `KEEP` by the file system's coarse clock."""
+    """Create a run directory, and wait until it is older than `RETENTION` by the file system's coarse clock."""
     directory = site.get_run_dir(run)
     directory.mkdir(parents=True)
-    await wait_until(lambda: get_filesystem_time_s(site.root) - directory.stat().st_ctime > KEEP.total_seconds())
+    await wait_until(lambda: get_filesystem_time_s(site.root) - directory.stat().st_ctime > RETENTION.total_seconds())
 
 
 @pytest.mark.usefixtures("wrong_clock")
@@ -75,26 +75,26 @@ async def test_directories_are_removed_when_scheduler_confirms_runs_finished(tmp
     site, keys = SiteLayout("s1", tmp_path / "site"), tmp_path / "keys"
     create_keys(keys)
     url = f"sqlite:///{tmp_path / 'store.db'}"
-    store, (going_on, over) = await store_with_runs(url, {"running": None, "succeeded": timedelta(days=1)})
-    for run in (going_on, over):
+    store, (active, finished) = await store_with_runs(url, {"running": None, "succeeded": timedelta(days=1)})
+    for run in (active, finished):
         await make_old_run_dir(site, run)
     broker = MemoryBroker()
     config = SchedulerConfig(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
-    telling = asyncio.create_task(
+    serving = asyncio.create_task(
         serve_run_end_requests(broker, get_control_queue("s", "run-completions"), store, SystemClock(), config)
     )
     await asyncio.sleep(0)  # Let the task subscribe.
     async with asyncio.timeout(60):
-        gone = await housekeeper(site, MemoryBroker(broker.node), keys).clean()
-        assert [one.candidate.name for one in gone] == [over]
-        assert [path.name for path in site.runs_dir.iterdir()] == [going_on]
-        await make_old_run_dir(site, over)
+        gone = await make_cleaner(site, MemoryBroker(broker.node), keys).clean()
+        assert [one.candidate.name for one in gone] == [finished]
+        assert [path.name for path in site.runs_dir.iterdir()] == [active]
+        await make_old_run_dir(site, finished)
         # Another worker has just cleaned the site.
-        assert await housekeeper(site, MemoryBroker(broker.node), keys, "w2").clean() == []
+        assert await make_cleaner(site, MemoryBroker(broker.node), keys, "w2").clean() == []
         os.utime(site.root / "cleaning.lock", (0, 0))
-        assert len(await housekeeper(site, MemoryBroker(broker.node), keys, "w2").clean()) == 1
-    telling.cancel()
-    await asyncio.wait([telling])
+        assert len(await make_cleaner(site, MemoryBroker(broker.node), keys, "w2").clean()) == 1
+    serving.cancel()
+    await asyncio.wait([serving])
     await store.close()
 
 
@@ -134,7 +134,7 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
     for lying in (lie(read_keys(others).signer), lie(read_keys(keys).signer, token="0ld")):
         liar = asyncio.create_task(lying)
         with pytest.raises(UnavailableError, match="no directories were removed"):
-            await housekeeper(site, MemoryBroker(broker.node), keys).clean()
+            await make_cleaner(site, MemoryBroker(broker.node), keys).clean()
         await liar
     assert site.get_run_dir(run).exists()
 
@@ -144,22 +144,22 @@ async def test_worker_cleans_its_remote_job_host(tmp_path: Path) -> None:
     there, keys = SiteLayout("there", tmp_path / "there"), tmp_path / "keys"
     create_keys(keys)
     ends = {"running": None, "succeeded": timedelta(days=1)}
-    store, (going_on, over) = await store_with_runs(f"sqlite:///{tmp_path / 'store.db'}", ends)
+    store, (active, finished) = await store_with_runs(f"sqlite:///{tmp_path / 'store.db'}", ends)
     unknown = new_run_id(NOW, 1, Random(7))
-    for run in (going_on, over, unknown):
+    for run in (active, finished, unknown):
         await make_old_run_dir(there, run)
     broker = MemoryBroker()
     config = SchedulerConfig(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
-    telling = asyncio.create_task(
+    serving = asyncio.create_task(
         serve_run_end_requests(broker, get_control_queue("s", "run-completions"), store, SystemClock(), config)
     )
     async with create_provider(make_ssh_settings(tmp_path)) as provider:
-        worker = housekeeper(SiteLayout("s1", tmp_path / "site"), MemoryBroker(broker.node), keys)
+        worker = make_cleaner(SiteLayout("s1", tmp_path / "site"), MemoryBroker(broker.node), keys)
         gone = await worker.clean_remote(provider.open_cleaner)
-    assert [one.candidate.name for one in gone] == [over]
-    assert {path.name for path in there.runs_dir.iterdir()} == {going_on, unknown}
-    telling.cancel()
-    await asyncio.wait([telling])
+    assert [one.candidate.name for one in gone] == [finished]
+    assert {path.name for path in there.runs_dir.iterdir()} == {active, unknown}
+    serving.cancel()
+    await asyncio.wait([serving])
     await store.close()
 
 
@@ -171,7 +171,7 @@ async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path)
         asyncio.get_running_loop(),
     )
     await make_old_run_dir(there, run)
-    answers, keeping = (
+    answers, retention = (
         iter([RunCompletion(run=run, finished_ago_s=1000), RunCompletion(run=run)]),
         RetentionPolicy(older_than_s=0),
     )
@@ -181,6 +181,6 @@ async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path)
             lambda _: {run: next(answers)}, lambda query: asyncio.run_coroutine_threadsafe(query, loop).result()
         ) as cleaning,
     ):
-        (active,) = select_removals(await asyncio.to_thread(cleaning.scan, keeping), keeping, 0)
+        (active,) = select_removals(await asyncio.to_thread(cleaning.scan, retention), retention, 0)
         assert (await asyncio.to_thread(cleaning.remove, [active])).removed == []
     assert there.get_run_dir(run).exists()

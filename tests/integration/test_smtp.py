@@ -42,7 +42,7 @@ def secret(tmp_path: Path) -> Path:
     return file
 
 
-async def handed(authority: CertificateAuthority, *servers: str, **settings: object) -> tuple[str, str]:
+async def send_email(authority: CertificateAuthority, *servers: str, **settings: object) -> tuple[str, str]:
     mail = EmailMessage()
     mail["Message-ID"] = "<a@lab.example>"
     mail.set_content("hello")
@@ -60,7 +60,7 @@ async def test_starttls_and_implicit_tls_work_with_login(authority: CertificateA
         one = f"smtp://{USER}@127.0.0.1:{first.port}"
         other = f"smtps://{USER}@127.0.0.1:{second.port}"
         for url, server in ((one, first), (other, second)):
-            assert await handed(authority, url, mail_secret=secret) == (
+            assert await send_email(authority, url, mail_secret=secret) == (
                 "sent", f"127.0.0.1:{server.port}: accepted (taken)"
             )  # fmt: skip
             assert len(server.mails) == 1
@@ -79,15 +79,15 @@ async def test_nothing_is_sent_to_server_with_invalid_certificate(
 ) -> None:
     tls = authority.make_server_context(*names, days=days)
     async with run_mail_server(tls=tls, implicit=way == "smtps") as server:
-        verdict, outcome = await handed(authority, f"{way}://127.0.0.1:{server.port}")
+        verdict, outcome = await send_email(authority, f"{way}://127.0.0.1:{server.port}")
     assert (verdict, description in outcome, server.tries) == ("again", True, 0)
 
 
 async def test_nothing_is_sent_to_server_without_tls(authority: CertificateAuthority) -> None:
     async with run_mail_server() as server:
-        verdict, outcome = await handed(authority, f"smtp://127.0.0.1:{server.port}")
+        verdict, outcome = await send_email(authority, f"smtp://127.0.0.1:{server.port}")
         assert (verdict, "does not support STARTTLS" in outcome) == ("again", True)
-        verdict, outcome = await handed(authority, f"smtps://127.0.0.1:{server.port}")
+        verdict, outcome = await send_email(authority, f"smtps://127.0.0.1:{server.port}")
         assert (verdict, "is smtps:// the right scheme for this server?" in outcome) == ("again", True)
     assert server.mails == []
 
@@ -106,7 +106,7 @@ async def test_4xx_rejection_is_temporary_and_5xx_is_permanent(
 ) -> None:
     async with run_mail_server() as server:
         server.answers = answers
-        found, outcome = await handed(authority, f"plain://127.0.0.1:{server.port}")
+        found, outcome = await send_email(authority, f"plain://127.0.0.1:{server.port}")
     assert found == verdict
     assert next(iter(answers.values())) in outcome
 
@@ -114,7 +114,7 @@ async def test_4xx_rejection_is_temporary_and_5xx_is_permanent(
 async def test_rejection_is_not_permanent_while_another_server_is_unreachable(authority: CertificateAuthority) -> None:
     async with run_mail_server() as server:
         server.answers = {ADA: "550 relaying denied"}
-        verdict, outcome = await handed(authority, "smtp://127.0.0.1:1", f"plain://127.0.0.1:{server.port}")
+        verdict, outcome = await send_email(authority, "smtp://127.0.0.1:1", f"plain://127.0.0.1:{server.port}")
     assert verdict == "again"
     assert "127.0.0.1:1: cannot be reached: Connection refused; " in outcome
 
@@ -141,7 +141,7 @@ async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
 
     async with run_mail_server() as second, await asyncio.start_server(talk, "127.0.0.1", 0) as silent:
         port = silent.sockets[0].getsockname()[1]
-        verdict, outcome = await handed(authority, f"plain://127.0.0.1:{port}", f"plain://127.0.0.1:{second.port}")
+        verdict, outcome = await send_email(authority, f"plain://127.0.0.1:{port}", f"plain://127.0.0.1:{second.port}")
         await ended.wait()
     assert (verdict, got.is_set(), second.mails) == ("unclear", True, [])
     assert "did not respond in time (at the mail step)" in outcome
@@ -170,7 +170,10 @@ async def test_email_counts_as_sent_if_quit_is_not_answered(
 
     async with await asyncio.start_server(talk, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        assert await handed(authority, f"plain://127.0.0.1:{port}") == ("sent", f"127.0.0.1:{port}: accepted (taken)")
+        assert await send_email(authority, f"plain://127.0.0.1:{port}") == (
+            "sent",
+            f"127.0.0.1:{port}: accepted (taken)",
+        )
         await ended.wait()
 
 

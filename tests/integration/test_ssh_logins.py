@@ -24,7 +24,7 @@ from warrener_plugins.hpc.remote import diagnostics
 from warrener_services.cli.host_keys import OfferedHostKey, pin_host_key, verify_and_pin_host_key
 from warrener_services.job_submission.factory import create_provider
 
-STRANGE = asyncssh.generate_private_key("ssh-ed25519")
+OTHER_KEY = asyncssh.generate_private_key("ssh-ed25519")
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
 ) -> None:
     known, old, settings = (
         ssh / "known_hosts",
-        STRANGE.export_public_key().decode(),
+        OTHER_KEY.export_public_key().decode(),
         make_ssh_settings(ssh.parent, ssh=ssh),
     )
     known.write_text(f"127.0.0.1 {old}[127.0.0.1]:{sshd.port} {old}")
@@ -57,7 +57,7 @@ async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
     async with create_provider(settings) as provider:
         for given, description in (
             ("", "without a terminal"),
-            (STRANGE.get_fingerprint(), "does not match --fingerprint"),
+            (OTHER_KEY.get_fingerprint(), "does not match --fingerprint"),
         ):
             with pytest.raises(InvalidRequestError, match=description):
                 await asyncio.to_thread(verify_and_pin_host_key, settings, "", given)
@@ -84,7 +84,7 @@ async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart
     async with create_provider(make_ssh_settings(ssh.parent, ssh=ssh, ssh_key="secret://hpc/key")) as provider:
         for data, mode, description in (
             (b"canary", 0o644, "chmod 600"), (b"canary", 0o600, "is not a private key"),
-            (STRANGE.export_private_key(), 0o600, f"rejected the login; renew {key}"),
+            (OTHER_KEY.export_private_key(), 0o600, f"rejected the login; renew {key}"),
         ):  # fmt: skip
             key.write_bytes(data)
             key.chmod(mode)

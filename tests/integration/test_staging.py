@@ -262,7 +262,7 @@ async def fetch(transfer: HttpTransfer, site: SiteLayout, url: str) -> bytes:
     return to.read_bytes()
 
 
-async def refusal(transfer: HttpTransfer, site: SiteLayout, url: str) -> TaskFailedError:
+async def expect_failure(transfer: HttpTransfer, site: SiteLayout, url: str) -> TaskFailedError:
     with pytest.raises(TaskFailedError) as failed:
         await fetch(transfer, site, url)
     run = site.get_run_dir(RUN)
@@ -272,7 +272,7 @@ async def refusal(transfer: HttpTransfer, site: SiteLayout, url: str) -> TaskFai
 
 async def test_private_addresses_are_rejected_unless_allowed(site: SiteLayout, web: WebServer) -> None:
     web.pages["/a"] = FakeResponse(b"a")
-    failed = await refusal(HttpTransfer(), site, web.url("/a"))
+    failed = await expect_failure(HttpTransfer(), site, web.url("/a"))
     assert failed.cause is FailureCause.REJECTED
     assert "WARRENER_STAGE_HOSTS" in str(failed)
     assert web.hosts == []
@@ -296,7 +296,7 @@ async def test_host_with_any_private_address_is_rejected(site: SiteLayout) -> No
     async def resolve(_host: str, _port: int) -> list[str]:
         return ["93.184.215.14", "169.254.169.254"]
 
-    failed = await refusal(HttpTransfer(resolve=resolve), site, "http://rebind.example/latest/meta-data")
+    failed = await expect_failure(HttpTransfer(resolve=resolve), site, "http://rebind.example/latest/meta-data")
     assert failed.cause is FailureCause.REJECTED
     assert "169.254.169.254" in str(failed)
 
@@ -309,14 +309,14 @@ async def test_redirects_are_followed_and_each_is_checked(site: SiteLayout, web:
     web.pages["/round"] = FakeResponse(status=307, headers={"Location": "/round"})
     assert await fetch(http(site, web), site, web.url("/here")) == b"a"
     (site.get_run_dir(RUN) / "x").unlink()
-    assert (await refusal(http(site, web), site, web.url("/inside"))).cause is FailureCause.REJECTED
-    assert (await refusal(http(site, web), site, web.url("/file"))).cause is FailureCause.REJECTED
-    assert "more than 5 redirects" in str(await refusal(http(site, web), site, web.url("/round")))
+    assert (await expect_failure(http(site, web), site, web.url("/inside"))).cause is FailureCause.REJECTED
+    assert (await expect_failure(http(site, web), site, web.url("/file"))).cause is FailureCause.REJECTED
+    assert "more than 5 redirects" in str(await expect_failure(http(site, web), site, web.url("/round")))
 
 
 async def test_truncated_body_fails_and_leaves_no_file(site: SiteLayout, web: WebServer) -> None:
     web.pages["/short"] = FakeResponse(b"half", announced_bytes=8)
-    failed = await refusal(http(site, web), site, web.url("/short"))
+    failed = await expect_failure(http(site, web), site, web.url("/short"))
     assert failed.cause is FailureCause.STAGE
     assert str(failed).endswith("the server closed the connection in the middle of its response")
 
@@ -331,32 +331,32 @@ async def test_status_size_timeout_and_connection_errors_have_clear_messages(sit
     web.pages["/big"] = FakeResponse(b"x" * 2000)
     web.pages["/endless"] = FakeResponse(b"x" * 2000, unannounced=True)
     web.pages["/slow"] = FakeResponse(b"xy", stalls=True)
-    busy = str(await refusal(http(site, web), site, web.url("/busy?signature=s3cr3t")))
+    busy = str(await expect_failure(http(site, web), site, web.url("/busy?signature=s3cr3t")))
     assert "HTTP 503" in busy
     assert "s3cr3t" not in busy
     for path in ("/big", "/endless"):
-        assert "(maximum: 1000)" in str(await refusal(http(site, web, limit_bytes=1000), site, web.url(path)))
+        assert "(maximum: 1000)" in str(await expect_failure(http(site, web, limit_bytes=1000), site, web.url(path)))
     quick = http(site, web, timeout=timedelta(milliseconds=200))
-    assert "no data for 0.2 s" in str(await refusal(quick, site, web.url("/slow")))
+    assert "no data for 0.2 s" in str(await expect_failure(quick, site, web.url("/slow")))
     nobody = HttpTransfer(("127.0.0.1",))
-    refused = str(await refusal(nobody, site, "http://127.0.0.1:1/a"))
+    refused = str(await expect_failure(nobody, site, "http://127.0.0.1:1/a"))
     assert refused.endswith(
         "cannot connect to 127.0.0.1: nothing is listening at that address, or the host is unreachable"
     )
-    not_tls = str(await refusal(nobody, site, web.url("/big", scheme="https")))
+    not_tls = str(await expect_failure(nobody, site, web.url("/big", scheme="https")))
     assert not_tls.endswith("the server does not use TLS: try http: instead of https:")
 
 
 async def test_download_from_trickling_server_times_out(site: SiteLayout, web: WebServer) -> None:
     web.pages["/drips"] = FakeResponse(b"xy", unannounced=True, drips=True)
     quick = http(site, web, chunk_timeout=timedelta(milliseconds=200))
-    assert "less than 1 MiB was received in 0.2 s" in str(await refusal(quick, site, web.url("/drips")))
+    assert "less than 1 MiB was received in 0.2 s" in str(await expect_failure(quick, site, web.url("/drips")))
 
 
 async def test_full_disk_during_download_leaves_no_partial_file(web: WebServer, small_disk: Path) -> None:
     web.pages["/big"] = FakeResponse(b"x" * 3_000_000, unannounced=True)
     site = SiteLayout("tiny", small_disk)
-    failed = await refusal(http(site, web), site, web.url("/big"))
+    failed = await expect_failure(http(site, web), site, web.url("/big"))
     assert failed.cause is FailureCause.STAGE
     assert "the disk is full: writing failed after" in str(failed)
 
@@ -365,12 +365,14 @@ async def test_download_of_unknown_size_may_use_half_of_free_space(web: WebServe
     web.pages["/more"] = FakeResponse(b"x" * 600_000, unannounced=True)
     web.pages["/less"] = FakeResponse(b"x" * 300_000, unannounced=True)
     site = SiteLayout("tiny", small_disk)
-    assert "the disk is full: writing failed after" in str(await refusal(http(site, web), site, web.url("/more")))
+    assert "the disk is full: writing failed after" in str(
+        await expect_failure(http(site, web), site, web.url("/more"))
+    )
     assert len(await fetch(http(site, web), site, web.url("/less"))) == 300_000
 
 
 async def test_url_with_password_is_rejected_without_echoing_it(site: SiteLayout) -> None:
-    failed = await refusal(HttpTransfer(), site, "https://user:hunter2@data.example/a")
+    failed = await expect_failure(HttpTransfer(), site, "https://user:hunter2@data.example/a")
     assert failed.cause is FailureCause.REJECTED
     assert "hunter2" not in str(failed)
 
@@ -398,10 +400,10 @@ async def test_certificate_is_checked_against_host_name_not_address(
         allowed = (f"data.example:{web.port}", f"other.example:{web.port}")
         transfer = HttpTransfer(allowed, resolve=resolve)
         url = web.url("/a", "data.example", "https")
-        assert "the server's TLS certificate is not trusted" in str(await refusal(transfer, site, url))
+        assert "the server's TLS certificate is not trusted" in str(await expect_failure(transfer, site, url))
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
         wrong = web.url("/a", "other.example", "https")
-        assert "the server's TLS certificate is not trusted" in str(await refusal(transfer, site, wrong))
+        assert "the server's TLS certificate is not trusted" in str(await expect_failure(transfer, site, wrong))
         assert await fetch(transfer, site, url) == b"a"
 
 
@@ -487,21 +489,21 @@ async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Pa
     assert not (site.get_run_dir(RUN) / "slow").exists()
 
 
-@pytest.mark.parametrize(("testbed", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
-async def test_missing_file_error_shows_resolved_path(site: SiteLayout, directory: Path, testbed: str, to: str) -> None:
+@pytest.mark.parametrize(("source", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
+async def test_missing_file_error_shows_resolved_path(site: SiteLayout, directory: Path, source: str, to: str) -> None:
     executor = StageExecutor(open_transfers(site, stage_roots=(directory,)))
-    with pytest.raises(TaskFailedError, match=re.escape(f"no such file ({directory / testbed})")):
-        await executor.execute(assignment(site, [{"from": f"file:{testbed}", "to": to}], []))
+    with pytest.raises(TaskFailedError, match=re.escape(f"no such file ({directory / source})")):
+        await executor.execute(assignment(site, [{"from": f"file:{source}", "to": to}], []))
 
 
 async def test_cancelled_task_leaves_no_partial_files(site: SiteLayout, directory: Path, web: WebServer) -> None:
     web.pages["/slow"] = FakeResponse(b"x" * 100, stalls=True)
     executor = StageExecutor(open_transfers(site, stage_roots=(directory,), stage_hosts=("127.0.0.1",)))
-    performing = asyncio.create_task(executor.execute(assignment(site, [{"from": web.url("/slow"), "to": "slow"}], [])))
+    execution = asyncio.create_task(executor.execute(assignment(site, [{"from": web.url("/slow"), "to": "slow"}], [])))
     await asyncio.to_thread(web.request_received.wait, 10)
-    performing.cancel()
+    execution.cancel()
     with pytest.raises(asyncio.CancelledError):
-        await performing
+        await execution
     assert not [path for path in site.root.rglob("*") if path.is_file()]
 
 

@@ -48,9 +48,9 @@ class BlockedCall:
         return self._function(*given, **more)
 
 
-def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
+def cancel(assignment: Assignment, execution: asyncio.Task[Any]) -> None:
     assignment.stop_reason = "cancelled"
-    performing.cancel()
+    execution.cancel()
 
 
 @pytest.mark.parametrize("reason", ["cancelled", "revoked"])
@@ -130,22 +130,22 @@ async def test_stop_during_lease_write_kills_job(worker, monkeypatch):
         monkeypatch.setattr(attempt_dir, "write_lease", writing)
 
     monkeypatch.setattr(worker.target, "_launch", launched)
-    performing = asyncio.create_task(worker.executor.execute(assignment))
+    execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(lambda: writing.called.is_set() and worker.list_processes(assignment.ref))
-    cancel(assignment, performing)
+    cancel(assignment, execution)
     writing.go.set()
     with pytest.raises(asyncio.CancelledError):
-        await performing
+        await execution
     assert worker.list_processes(assignment.ref) == []
 
 
 async def test_stop_while_output_is_read_keeps_result(worker, monkeypatch):
     assignment, reading = worker.make_assignment(SEVEN), BlockedCall(executor.get_job_output)
     monkeypatch.setattr(executor, "get_job_output", reading)
-    performing = asyncio.create_task(worker.executor.execute(assignment))
+    execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(reading.called.is_set)
-    cancel(assignment, performing)
+    cancel(assignment, execution)
     reading.go.set()
-    await asyncio.wait({performing})
-    assert not performing.cancelled()
-    assert performing.result() == 7
+    await asyncio.wait({execution})
+    assert not execution.cancelled()
+    assert execution.result() == 7

@@ -26,7 +26,7 @@ def authority(tmp_path: Path) -> CertificateAuthority:
 
 
 @pytest.fixture
-def encrypting(postgresql: PostgreSQLServer, authority: CertificateAuthority) -> Iterator[str]:
+def tls_database_url(postgresql: PostgreSQLServer, authority: CertificateAuthority) -> Iterator[str]:
     """Provide the URL of an empty database on a server that has a certificate for 127.0.0.1."""
     file = postgresql.directory / "data" / "server.pem"
     shutil.copy(authority.issue_certificate("127.0.0.1"), file)
@@ -44,14 +44,14 @@ def encrypting(postgresql: PostgreSQLServer, authority: CertificateAuthority) ->
 
 
 async def test_database_connection_uses_tls_and_verifies_certificate(
-    encrypting: str, authority: CertificateAuthority, tmp_path: Path
+    tls_database_url: str, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
-    async with open_store(f"{encrypting}?sslmode=verify-full&sslrootcert={authority.file}") as store:
+    async with open_store(f"{tls_database_url}?sslmode=verify-full&sslrootcert={authority.file}") as store:
         await store.migrate(shards=4)
         encrypted = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
         assert await store.read_raw(lambda connection: connection.exec_driver_sql(encrypted).scalar())
-    stranger = _stranger(tmp_path)
-    async with open_store(f"{encrypting}?sslmode=verify-full&sslrootcert={stranger.file}") as store:
+    stranger = _make_other_authority(tmp_path)
+    async with open_store(f"{tls_database_url}?sslmode=verify-full&sslrootcert={stranger.file}") as store:
         with pytest.raises(StoreUnavailableError, match="certificate"):
             await store.now()
 
@@ -64,24 +64,24 @@ def test_unsupported_url_parameter_is_rejected() -> None:
 async def test_broker_connection_uses_tls_and_verifies_certificate(
     rabbitmq: RabbitMQNode, amqp_url: str, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
-    async with _encrypting(rabbitmq.port, authority) as port:
+    async with _run_tls_proxy(rabbitmq.port, authority) as port:
         url = amqp_url.replace("amqp:", "amqps:").replace(f":{rabbitmq.port}", f":{port}")
         async with RabbitMQBroker.connect(f"{url}?cafile={authority.file}", name="test") as broker:
             await broker.declare([SUBMISSIONS_QUEUE])
-        stranger = _stranger(tmp_path)
+        stranger = _make_other_authority(tmp_path)
         async with RabbitMQBroker.connect(f"{url}?cafile={stranger.file}", name="test", timeout_s=2) as broker:
             with pytest.raises(BrokerUnavailableError, match="certificate"):
                 await broker.declare([SUBMISSIONS_QUEUE])
 
 
-def _stranger(directory: Path) -> CertificateAuthority:
+def _make_other_authority(directory: Path) -> CertificateAuthority:
     """Return a certificate authority that did not issue the servers' certificates."""
     (directory / "stranger").mkdir()
     return CertificateAuthority(directory / "stranger")
 
 
 @asynccontextmanager
-async def _encrypting(port: int, authority: CertificateAuthority) -> AsyncIterator[int]:
+async def _run_tls_proxy(port: int, authority: CertificateAuthority) -> AsyncIterator[int]:
     """Run a TLS-terminating proxy in front of `port`, and provide the proxy's port."""
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

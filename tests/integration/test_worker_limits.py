@@ -32,7 +32,7 @@ from warrener.worker.protocol.reports import DirectReportSender
 from warrener.worker.results import build_success
 
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
-WHO = WorkerIdentity(WorkerName("w1"), InstanceId("b"), TaskKind.CALL, ("demo",), SITE, 4, "h", None)
+IDENTITY = WorkerIdentity(WorkerName("w1"), InstanceId("b"), TaskKind.CALL, ("demo",), SITE, 4, "h", None)
 
 
 class BlockedBroker(MemoryBroker):
@@ -40,18 +40,18 @@ class BlockedBroker(MemoryBroker):
 
     def __init__(self) -> None:
         super().__init__()
-        self.over = asyncio.Event()
+        self.unblocked = asyncio.Event()
         self.sent: list[Message] = []
 
     async def publish(self, message: Message) -> None:
-        if not self.over.is_set():
+        if not self.unblocked.is_set():
             raise BrokerBlockedError("the broker is blocked: memory alarm")
         self.sent.append(message)
 
 
 def make_worker_instance(broker: Any) -> WorkerInstance:
     return WorkerInstance(
-        WHO, WorkerDependencies(broker, FakeScheduler().signer.get_verifier(), SystemClock(), Random(1))
+        IDENTITY, WorkerDependencies(broker, FakeScheduler().signer.get_verifier(), SystemClock(), Random(1))
     )
 
 
@@ -80,7 +80,7 @@ async def test_no_more_calls_are_accepted_while_too_many_reports_are_unsent(
             assert reports.has_capacity.is_set()
             reports.add(one)
         assert not reports.has_capacity.is_set()
-        broker.over.set()
+        broker.unblocked.set()
         async with asyncio.timeout(20):
             await reports.drain()
         assert reports.has_capacity.is_set()
@@ -100,7 +100,7 @@ async def test_unsent_logs_of_all_attempts_share_one_buffer_limit(
         printer.attach(one)
         for _ in range(10):
             one.assignment.log("stdout", "x" * 500)
-    broker.over.set()
+    broker.unblocked.set()
     for _ in range(3):
         await printer.flush()
     for one in many:
@@ -129,22 +129,22 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
     ballast = small_disk / "ballast"
     with pytest.raises(OSError, match="No space left"):
         ballast.write_bytes(b"x" * 2_000_000)
-    owner, executor = FakeScheduler(), ScriptedExecutor()
-    await owner.listen()
+    scheduler, executor = FakeScheduler(), ScriptedExecutor()
+    await scheduler.listen()
     with capture_logs() as logs:
-        async with asyncio.timeout(20), WorkerHarness(owner, executor, SITE, spool=spool):
-            await owner.answer(limit=SlotLimit(slots=1, reason="a drain"))
-            await owner.next_heartbeat(lambda beat: beat.limit == 1)
+        async with asyncio.timeout(20), WorkerHarness(scheduler, executor, SITE, spool=spool):
+            await scheduler.send_reply(limit=SlotLimit(slots=1, reason="a drain"))
+            await scheduler.next_heartbeat(lambda beat: beat.limit == 1)
             for n in range(2):
-                await owner.send_dispatches(owner.make_dispatch(n))
-                await owner.grant(await owner.next_claims())
-                report = await owner.next_report()
-                await owner.send_receipts(report)
-                await executor.wait_until(lambda ref=report.ref: ref in executor.forgotten)
+                await scheduler.send_dispatches(scheduler.make_dispatch(n))
+                await scheduler.grant(await scheduler.next_claims())
+                report = await scheduler.next_report()
+                await scheduler.send_receipts(report)
+                await executor.wait_until(lambda ref=report.ref: ref in executor.cleaned_up)
             ballast.unlink()  # With space available again, the next report is spooled.
-            await owner.send_dispatches(owner.make_dispatch(2))
-            await owner.grant(await owner.next_claims())
-            stored: AttemptRef = (await owner.next_report()).ref
+            await scheduler.send_dispatches(scheduler.make_dispatch(2))
+            await scheduler.grant(await scheduler.next_claims())
+            stored: AttemptRef = (await scheduler.next_report()).ref
             assert [entry.ref for entry in await spool.load()] == [stored]
     reported = {line["event"]: line["error"] for line in logs if "error" in line}
     for event in ("cannot write to the spool", "cannot save the slot limit", "cannot save the worker instance token"):

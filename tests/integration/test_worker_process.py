@@ -41,25 +41,25 @@ worker.run()
 
 
 @contextlib.asynccontextmanager
-async def an_owner(url: str, directory: Path) -> AsyncIterator[FakeScheduler]:
+async def run_fake_scheduler(url: str, directory: Path) -> AsyncIterator[FakeScheduler]:
     create_keys(directory / "keys")
     keys = read_keys(directory / "keys")
     broker = RabbitMQBroker.connect(url, name="owner")
-    owner = FakeScheduler(broker)  # type: ignore[arg-type]  # Only `get_queue` needs a MemoryBroker.
-    owner.signer, owner.key = keys.signer, keys.claims
+    scheduler = FakeScheduler(broker)  # type: ignore[arg-type]  # Only `get_queue` needs a MemoryBroker.
+    scheduler.signer, scheduler.key = keys.signer, keys.claims
     try:
-        await owner.listen()
+        await scheduler.listen()
         try:
-            yield owner
+            yield scheduler
         finally:
-            await owner.close()
+            await scheduler.close()
     finally:
         await broker.close()
 
 
 @contextlib.asynccontextmanager
-async def a_worker(
-    url: str, directory: Path, owner: FakeScheduler, **env: str
+async def run_worker(
+    url: str, directory: Path, scheduler: FakeScheduler, **env: str
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     reported = {"BROKER": url, "STATE": str(directory), "WORKER": "w1", "SLOTS": "4", "STOP_TIMEOUT": "10s"}
     process = await asyncio.create_subprocess_exec(
@@ -68,8 +68,8 @@ async def a_worker(
     )  # fmt: skip
     try:
         async with asyncio.timeout(30):
-            await owner.next_heartbeat(lambda beat: beat.state == "up" and beat.instance_id != owner.previous)
-            owner.previous = owner.instance_id
+            await scheduler.next_heartbeat(lambda beat: beat.state == "up" and beat.instance_id != scheduler.previous)
+            scheduler.previous = scheduler.instance_id
             yield process
     finally:
         if process.returncode is None:
@@ -77,70 +77,76 @@ async def a_worker(
         await process.wait()
 
 
-async def order(owner: FakeScheduler, n: int, function: str, *args: object, once: bool = False) -> None:
-    made = owner.make_dispatch(
+async def dispatch_call(scheduler: FakeScheduler, n: int, function: str, *args: object, once: bool = False) -> None:
+    made = scheduler.make_dispatch(
         n, kind=TaskKind.CALL, app="" if once else "app", body={"function": f"app.{function}", "args": list(args)}
     )
-    await owner.send_dispatches(made, task_queue="call.app", claim=once, issued_at=datetime.now(UTC))
+    await scheduler.send_dispatches(made, task_queue="call.app", claim=once, issued_at=datetime.now(UTC))
 
 
 async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, tmp_path: Path) -> None:
-    async with an_owner(amqp_url, tmp_path) as owner, a_worker(amqp_url, tmp_path, owner) as process:
-        await order(owner, 0, "double", 21)
-        assert (await owner.next_report()).output == 42
-        await order(owner, 1, "nap", 2.0)
-        await owner.grant(await owner.next_claims())  # The worker claims a direct call after one second.
+    async with (
+        run_fake_scheduler(amqp_url, tmp_path) as scheduler,
+        run_worker(amqp_url, tmp_path, scheduler) as process,
+    ):
+        await dispatch_call(scheduler, 0, "double", 21)
+        assert (await scheduler.next_report()).output == 42
+        await dispatch_call(scheduler, 1, "nap", 2.0)
+        await scheduler.grant(await scheduler.next_claims())  # The worker claims a direct call after one second.
         process.send_signal(signal.SIGTERM)
-        report = await owner.next_report()
-        assert (report.output, report.token) == ("rested", owner.make_token(report))
-        await owner.next_heartbeat(lambda beat: beat.state == "leaving")
+        report = await scheduler.next_report()
+        assert (report.output, report.token) == ("rested", scheduler.make_token(report))
+        await scheduler.next_heartbeat(lambda beat: beat.state == "leaving")
         assert await process.wait() == 0
 
 
 @pytest.mark.parametrize("point", ["worker.direct-executed", "worker.direct-reported"])
 async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: str, tmp_path: Path, point: str) -> None:
-    async with an_owner(amqp_url, tmp_path) as owner:
-        async with a_worker(amqp_url, tmp_path, owner, WARRENER_CRASH_AT=point) as process:
-            await order(owner, 0, "double", 4)
+    async with run_fake_scheduler(amqp_url, tmp_path) as scheduler:
+        async with run_worker(amqp_url, tmp_path, scheduler, WARRENER_CRASH_AT=point) as process:
+            await dispatch_call(scheduler, 0, "double", 4)
             assert await process.wait() == 137
-        async with a_worker(amqp_url, tmp_path, owner):
-            claims = await owner.next_claims()
+        async with run_worker(amqp_url, tmp_path, scheduler):
+            claims = await scheduler.next_claims()
             assert claims.claims[0].token is not None
-            await owner.grant(claims)
-            while (report := await owner.next_report()).token != owner.make_token(report):
+            await scheduler.grant(claims)
+            while (report := await scheduler.next_report()).token != scheduler.make_token(report):
                 assert point == "worker.direct-reported"
             assert report.output == 8
 
 
 @pytest.mark.parametrize("point", ["worker.spooled", "worker.reported", "worker.receipt-received"])
 async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: Path, point: str) -> None:
-    async with an_owner(amqp_url, tmp_path) as owner:
-        async with a_worker(amqp_url, tmp_path, owner, WARRENER_CRASH_AT=point) as process:
-            await order(owner, 0, "double", 4, once=True)
-            await owner.grant(await owner.next_claims())
-            old = owner.instance_id
+    async with run_fake_scheduler(amqp_url, tmp_path) as scheduler:
+        async with run_worker(amqp_url, tmp_path, scheduler, WARRENER_CRASH_AT=point) as process:
+            await dispatch_call(scheduler, 0, "double", 4, once=True)
+            await scheduler.grant(await scheduler.next_claims())
+            old = scheduler.instance_id
             if point == "worker.receipt-received":
-                await owner.send_receipts(await owner.next_report())
+                await scheduler.send_receipts(await scheduler.next_report())
             assert await process.wait() == 137
-        async with a_worker(amqp_url, tmp_path, owner):
-            while (reports := await owner.next_reports()).instance_id != old:
+        async with run_worker(amqp_url, tmp_path, scheduler):
+            while (reports := await scheduler.next_reports()).instance_id != old:
                 pass
             assert reports.reports[0].outcome is AttemptOutcome.SUCCEEDED
-            await owner.send_receipts(reports.reports[0], instance_id=old)
+            await scheduler.send_receipts(reports.reports[0], instance_id=old)
             spool = tmp_path / "site" / "spool" / "w1"
             async with asyncio.timeout(20):
                 while list(spool.glob("*.json")):
-                    await owner.request_heartbeats()
-                    await owner.next_heartbeat()
+                    await scheduler.request_heartbeats()
+                    await scheduler.next_heartbeat()
 
 
 @pytest.mark.slow
 async def test_result_survives_broker_outage(rabbitmq: RabbitMQNode, amqp_url: str, tmp_path: Path) -> None:
-    async with an_owner(amqp_url, tmp_path) as owner, a_worker(amqp_url, tmp_path, owner) as process:
-        await order(owner, 0, "nap", 1.0, once=True)
-        await owner.grant(await owner.next_claims())
-        await owner.next_heartbeat(lambda beat: bool(beat.attempts))
+    async with (
+        run_fake_scheduler(amqp_url, tmp_path) as scheduler,
+        run_worker(amqp_url, tmp_path, scheduler) as process,
+    ):
+        await dispatch_call(scheduler, 0, "nap", 1.0, once=True)
+        await scheduler.grant(await scheduler.next_claims())
+        await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))
         rabbitmq.kill()
         rabbitmq.start()
-        assert (await owner.next_report()).output == "rested"
+        assert (await scheduler.next_report()).output == "rested"
         assert process.returncode is None

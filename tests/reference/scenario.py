@@ -219,17 +219,17 @@ class Scenario:
         params = {"x": self.rng.choice([0, 0, 0, 1])}
         self._submitting = workflow, params
         self._note(f"submit {workflow['workflow']}")
-        answer = await self._request("POST", "/runs", {"workflow": self._nest(workflow), "params": params})
-        if answer:
-            self._locate(answer["runs"][0]["id"])
+        response = await self._request("POST", "/runs", {"workflow": self._nest(workflow), "params": params})
+        if response:
+            self._locate(response["runs"][0]["id"])
         self._submitting = None
 
     async def _start_deployed(self, _: RunModel) -> None:
         how = self.rng.choice(["schedule", "schedule", "trigger", "data", "backfill", "backfill"])
         if how == "trigger":
             self._submitting = self.workflow, {}
-            if answer := await self._request("POST", "/schedules/alpha/trigger", {}):
-                self._locate(answer["id"])
+            if response := await self._request("POST", "/schedules/alpha/trigger", {}):
+                self._locate(response["id"])
             self._submitting = None
         elif how == "data":
             await self._request("POST", "/announcements", {"announcements": [{"dataset": "input"}]})
@@ -242,8 +242,8 @@ class Scenario:
             self._wait(_SCHEDULE_EVERY_S)
 
     async def _pause(self, run: RunModel) -> None:
-        answer = await self._request("POST", f"/runs/{run.id}/pause", {})
-        if answer and not answer["pending"]:
+        response = await self._request("POST", f"/runs/{run.id}/pause", {})
+        if response and not response["pending"]:
             run.is_paused = run.state not in FINAL
 
     async def _resume(self, run: RunModel) -> None:
@@ -300,18 +300,18 @@ class Scenario:
         monitors = [monitor for monitor in self._monitors.values() if monitor.run is run and was_active]
         for monitor in monitors:
             monitor.reruns += 1
-        answer = await self._request("POST", f"/runs/{run.id}/rerun", body)
-        if was_active and body.get("cancel") and run.end_count > end_count and (not answer or run.state not in FINAL):
+        response = await self._request("POST", f"/runs/{run.id}/rerun", body)
+        if was_active and body.get("cancel") and run.end_count > end_count and (not response or run.state not in FINAL):
             self._report(ViolationError("admission/rerun-ends-run", f"{run.name} ended during `rerun --cancel`"))
-        if not answer:
+        if not response:
             for monitor in monitors:
                 monitor.reruns = max(0, monitor.reruns - 1)
             return None
         # A pending request, such as one that is queued for admission, may still be refused or cancelled.
-        run.is_overridden |= bool(body.get("skip_downstream") or answer["pending"])
+        run.is_overridden |= bool(body.get("skip_downstream") or response["pending"])
         for name in body.get("tasks", ()):
             self._forget_source(run, name)
-        return answer
+        return response
 
     def _forget_source(self, run: RunModel, name: str) -> None:
         """Expect a task that is rerun by name to read the source again, including in its sub-workflows."""
@@ -334,8 +334,8 @@ class Scenario:
             run.params, run.is_overridden = params, True
             tasks = self._nest(run.workflow)["tasks"]
             body = {"tasks": [*tasks], "cancel": True, "fresh_items": any("for_each" in one for one in tasks.values())}
-            answer = await self._send_rerun(run, body)
-            run.is_overridden = not answer or bool(answer["pending"])
+            response = await self._send_rerun(run, body)
+            run.is_overridden = not response or bool(response["pending"])
 
     # Faults
 
@@ -458,10 +458,10 @@ class Scenario:
         dispatches = [one for one, queue in zip(cluster.dispatches, queues, strict=True) if not self._is_lost(queue)]
         cluster.dispatches, cluster.routes = [], []
         for worker in self.workers.values():
-            self._take_answers(worker)
+            self._handle_replies(worker)
         for event in events:
             if event.n is None:
-                self._take_run_event(event)
+                self._handle_run_event(event)
             elif event.message and not event.message.startswith(("run ", "injected")):
                 run, path = self._locate(event.run)
                 self._note(f"    {run.name}{path}/{event.task} is {event.state}: {event.message}")
@@ -497,7 +497,7 @@ class Scenario:
         workers = self.cluster.workers.values()
         return any(worker.name in queue for worker in workers if worker not in self.workers.values())
 
-    def _take_answers(self, worker: FakeWorker) -> None:
+    def _handle_replies(self, worker: FakeWorker) -> None:
         for grant in worker.grants:
             with suppress(KeyError):
                 self.attempts[grant.ref].grant = grant
@@ -510,7 +510,7 @@ class Scenario:
                 self._note(f"    claim refused: {attempt.run.name}{attempt.path}: {reason}")
         worker.grants, worker.stops, worker.refusals = [], [], []
 
-    def _take_run_event(self, event: StateChangeEvent) -> None:
+    def _handle_run_event(self, event: StateChangeEvent) -> None:
         run, path = self._locate(event.run)
         before, self._states[event.run] = self._states.get(event.run), event.state
         if before == event.state and event.state not in FINAL:

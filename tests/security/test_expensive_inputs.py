@@ -24,7 +24,7 @@ def with_source(**rule: Any) -> EventsHarness:
     return events_harness
 
 
-def left_by_one_turn(events_harness: EventsHarness, event: Any, number: int) -> int:
+def count_left_after_one_step(events_harness: EventsHarness, event: Any, number: int) -> int:
     events_harness.client.ingest("s", [json.dumps(event)] * number)
     run_sync(events_harness.event_processor.step())
     return events_harness.client.list_consumers("source")[0].lag
@@ -40,20 +40,20 @@ def left_by_one_turn(events_harness: EventsHarness, event: Any, number: int) -> 
     ids=["hints", "filter", "params"],
 )
 def test_expensive_events_are_spread_over_several_steps(rule: dict[str, Any], event: Any, number: int) -> None:
-    assert 0 < left_by_one_turn(with_source(**rule), event, number) < number
-    assert left_by_one_turn(with_source(), event, number) == 0
+    assert 0 < count_left_after_one_step(with_source(**rule), event, number) < number
+    assert count_left_after_one_step(with_source(), event, number) == 0
 
 
 def test_announcements_to_many_subscribers_are_spread_over_several_steps() -> None:
     events_harness = with_source(map={"announce": {"dataset": "a", "uri": "é" * 1_900}})
     for n in range(20):
         events_harness.client.subscribe(f"s{n}")
-    assert 0 < left_by_one_turn(events_harness, 1, 100) < 100
+    assert 0 < count_left_after_one_step(events_harness, 1, 100) < 100
 
 
 def test_batch_of_expensive_events_closes_before_exceeding_one_step() -> None:
     events_harness = with_source(filter=DAYS, batch={"max": 1_000})
-    left_by_one_turn(events_harness, 1, 100)
+    count_left_after_one_step(events_harness, 1, 100)
     assert events_harness.client.list_consumers("source")[0].counts.get("accepted", 0) > 1
 
 

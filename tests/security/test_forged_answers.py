@@ -25,33 +25,33 @@ from warrener.messages.signing import SIGNATURE_HEADER
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
-async def working(owner: FakeScheduler, executor: ScriptedExecutor, received: int) -> ClaimBatch:
+async def start_job(scheduler: FakeScheduler, executor: ScriptedExecutor, received: int) -> ClaimBatch:
     """Start a job, with a grant that proves its origin by echoing the worker's heartbeat sequence number."""
-    await owner.send_dispatches(owner.make_dispatch())
-    claims = await owner.next_claims()
-    await owner.grant(claims, last_heartbeat_seq=received)
+    await scheduler.send_dispatches(scheduler.make_dispatch())
+    claims = await scheduler.next_claims()
+    await scheduler.grant(claims, last_heartbeat_seq=received)
     await executor.wait_until(lambda: bool(executor.started))
     return claims
 
 
 def test_stop_and_limit_require_heartbeat_sequence_number() -> None:
     async def attack() -> None:
-        owner, executor = FakeScheduler(), ScriptedExecutor()
-        await owner.listen()
+        scheduler, executor = FakeScheduler(), ScriptedExecutor()
+        await scheduler.listen()
         executor.actions[0] = run_forever
-        async with WorkerHarness(owner, executor, SITE) as instance:
+        async with WorkerHarness(scheduler, executor, SITE) as instance:
             received = instance.service.heartbeats._seq
-            ref = (await working(owner, executor, received)).claims[0]
+            ref = (await start_job(scheduler, executor, received)).claims[0]
             stop = StopCommand(run=ref.run, n=ref.n, attempt=ref.attempt, reason="cancelled")
             for guess in (None, 0, 1, 2**31):
-                await owner.answer(stops=[stop], limit=SlotLimit(slots=0), last_heartbeat_seq=guess)
+                await scheduler.send_reply(stops=[stop], limit=SlotLimit(slots=0), last_heartbeat_seq=guess)
             await asyncio.sleep(5)
             assert executor.stopped == []
             assert instance.service.accepts_work
-            await owner.answer(
+            await scheduler.send_reply(
                 stops=[stop], limit=SlotLimit(slots=0), last_heartbeat_seq=instance.service.heartbeats._seq
             )
-            assert (await owner.next_report()).outcome is AttemptOutcome.CANCELLED
+            assert (await scheduler.next_report()).outcome is AttemptOutcome.CANCELLED
             assert not instance.service.accepts_work
 
     run_in_virtual_time(attack)
@@ -59,43 +59,43 @@ def test_stop_and_limit_require_heartbeat_sequence_number() -> None:
 
 def test_forged_receipt_does_not_remove_spooled_result() -> None:
     async def attack() -> None:
-        owner, executor = FakeScheduler(), ScriptedExecutor()
-        await owner.listen()
-        async with WorkerHarness(owner, executor, SITE) as instance:
-            await working(owner, executor, instance.service.heartbeats._seq)
-            report = await owner.next_report()
+        scheduler, executor = FakeScheduler(), ScriptedExecutor()
+        await scheduler.listen()
+        async with WorkerHarness(scheduler, executor, SITE) as instance:
+            await start_job(scheduler, executor, instance.service.heartbeats._seq)
+            report = await scheduler.next_report()
             receipt = ReportReceipt(run=report.run, n=report.n, attempt=report.attempt, applied=True)
-            await owner.answer(receipts=[receipt], last_heartbeat_seq=None)
-            assert await owner.next_report() == report  # The report is sent again.
+            await scheduler.send_reply(receipts=[receipt], last_heartbeat_seq=None)
+            assert await scheduler.next_report() == report  # The report is sent again.
             assert report.ref in instance.spool.entries
-            await owner.answer(receipts=[receipt], last_heartbeat_seq=instance.service.heartbeats._seq)
-            await executor.wait_until(lambda: executor.forgotten == [report.ref])
+            await scheduler.send_reply(receipts=[receipt], last_heartbeat_seq=instance.service.heartbeats._seq)
+            await executor.wait_until(lambda: executor.cleaned_up == [report.ref])
 
     run_in_virtual_time(attack)
 
 
 def test_duplicate_name_notice_requires_signature_and_matching_instance() -> None:
     async def attack() -> None:
-        owner, executor = FakeScheduler(), ScriptedExecutor()
-        await owner.listen()
-        instance = WorkerHarness(owner, executor, SITE)
+        scheduler, executor = FakeScheduler(), ScriptedExecutor()
+        await scheduler.listen()
+        instance = WorkerHarness(scheduler, executor, SITE)
         await instance.__aenter__()
         body = encode(
-            DuplicateWorkerNotice(worker=owner.worker, instance_id=instance.service.identity.instance_id, host="h2")
+            DuplicateWorkerNotice(worker=scheduler.worker, instance_id=instance.service.identity.instance_id, host="h2")
         )
-        other = encode(DuplicateWorkerNotice(worker=owner.worker, instance_id="another", host="h2"))
-        for forged, signature in ((body, "00" * 64), (other, owner.signer.sign(other))):
-            await owner._publish(
+        other = encode(DuplicateWorkerNotice(worker=scheduler.worker, instance_id="another", host="h2"))
+        for forged, signature in ((body, "00" * 64), (other, scheduler.signer.sign(other))):
+            await scheduler._publish(
                 CONTROL_EXCHANGE, "heartbeat-request", DuplicateWorkerNotice.KIND, forged, {SIGNATURE_HEADER: signature}
             )
         await asyncio.sleep(5)
         assert not instance.task.done()
-        await owner._publish(
+        await scheduler._publish(
             CONTROL_EXCHANGE,
             "heartbeat-request",
             DuplicateWorkerNotice.KIND,
             body,
-            {SIGNATURE_HEADER: owner.signer.sign(body)},
+            {SIGNATURE_HEADER: scheduler.signer.sign(body)},
         )
         with pytest.raises(InvalidSettingsError, match=r"another worker named .* is already running on h2"):
             await instance.task
@@ -106,16 +106,16 @@ def test_duplicate_name_notice_requires_signature_and_matching_instance() -> Non
 
 def test_grant_with_guessed_sequence_number_starts_nothing() -> None:
     async def attack() -> None:
-        owner, executor = FakeScheduler(), ScriptedExecutor()
-        await owner.listen()
-        async with WorkerHarness(owner, executor, SITE):
-            await owner.send_dispatches(owner.make_dispatch())
-            claims = await owner.next_claims()
+        scheduler, executor = FakeScheduler(), ScriptedExecutor()
+        await scheduler.listen()
+        async with WorkerHarness(scheduler, executor, SITE):
+            await scheduler.send_dispatches(scheduler.make_dispatch())
+            claims = await scheduler.next_claims()
             assert claims.seq > 1_000, "its number can be guessed"
-            await owner.answer(grants=[owner.make_grant(claims.claims[0], seq) for seq in range(1_000)])
+            await scheduler.send_reply(grants=[scheduler.make_grant(claims.claims[0], seq) for seq in range(1_000)])
             await asyncio.sleep(2)
             assert executor.started == []
-            await owner.grant(claims)
+            await scheduler.grant(claims)
             await executor.wait_until(lambda: bool(executor.started))
 
     run_in_virtual_time(attack)

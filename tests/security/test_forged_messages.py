@@ -305,16 +305,16 @@ def test_attempts_in_heartbeats_are_counted_but_not_stored(harness: SchedulerHar
 
 
 def test_forged_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:
-    pools, picture = PoolRegistry(), DemandTracker(0.0)
+    pools, tracker = PoolRegistry(), DemandTracker(0.0)
     for number in range(1_100):
         counts = {"minimum": 0, "maximum": 1, "desired": 1, "running": 1}
         pools.record_report(
             AutoscalerStatus(autoscaler_id="a", host="h", pool="p", leader_lock=f"t{number}", is_leader=True, **counts),
             harness.now,
         )
-        picture.record_demand(SchedulerDemand(scheduler=f"s{number}"), 0.0)
+        tracker.record_demand(SchedulerDemand(scheduler=f"s{number}"), 0.0)
     assert len(pools.list(harness.now)) == 1_000
-    assert len(picture._demands) == 100
+    assert len(tracker._demands) == 100
 
 
 def test_member_tags_beyond_serf_limit_are_rejected() -> None:
@@ -339,8 +339,8 @@ def test_applying_quarantines_scales_linearly_with_workers() -> None:
 
     def restrain(number: int) -> None:
         fleet = WorkerRegistry(max_workers=number)
-        penalty = HostQuarantine("h", 5, 1, until, "disk", harness.now)
-        fleet.restrictions.quarantines = {f"h{index}": penalty for index in range(number)}
+        quarantine = HostQuarantine("h", 5, 1, until, "disk", harness.now)
+        fleet.restrictions.quarantines = {f"h{index}": quarantine for index in range(number)}
         for index in range(number):
             fleet.record_heartbeat(FakeWorker(f"w{index}", TaskKind.JOB).heartbeat(host=f"h{index}"), harness.now)
         for _ in range(5):

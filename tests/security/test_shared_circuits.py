@@ -6,7 +6,7 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 
 
-def sensing(events_harness: EventsHarness, *paths: str, faults: int = 0) -> None:
+def start_sensors(events_harness: EventsHarness, *paths: str, faults: int = 0) -> None:
     for path in paths:
         events_harness.start_run({"a": call(awaits={"http": f"https://podaac/{path}", "every": 1})})
     for _ in range(faults):
@@ -15,13 +15,13 @@ def sensing(events_harness: EventsHarness, *paths: str, faults: int = 0) -> None
 
 
 def test_open_circuit_allows_check_of_sensor_without_failures() -> None:
-    sensing(events_harness := EventsHarness(), "broken", faults=5)
-    sensing(events_harness, "sound")
+    start_sensors(events_harness := EventsHarness(), "broken", faults=5)
+    start_sensors(events_harness, "sound")
     assert [one.location for one in events_harness.answer_sensor_checks("present")] == ["https://podaac/sound"]
 
 
 def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:
-    sensing(events_harness := EventsHarness(), "broken", "mended", faults=3)
+    start_sensors(events_harness := EventsHarness(), "broken", "mended", faults=3)
     assert not events_harness.answer_sensor_checks("down")
     events_harness.advance_and_settle(minutes=5)
     assert len(events_harness.answer_sensor_checks("down")) == 2
@@ -29,5 +29,5 @@ def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:
 
 def test_manually_opened_circuit_blocks_all_sensors() -> None:
     (events_harness := EventsHarness()).client.open_circuit("host:podaac")
-    sensing(events_harness, "sound")
+    start_sensors(events_harness, "sound")
     assert not events_harness.answer_sensor_checks("present")

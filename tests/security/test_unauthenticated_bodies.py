@@ -21,14 +21,14 @@ LAST = {"type": "http.request", "body": b"1"}
 PART = {**LAST, "more_body": True}
 
 
-def guarding(app: AsyncMock) -> RequestGuardMiddleware:
+def make_middleware(app: AsyncMock) -> RequestGuardMiddleware:
     return RequestGuardMiddleware(
         app, tokens=TokenAuthenticator(TOKEN), rejections=RejectionLogger(), open_routes=public_router.routes
     )
 
 
 async def test_slow_anonymous_requests_do_not_block_webhooks() -> None:
-    guard, silence = guarding(app := AsyncMock()), asyncio.Queue[AsgiMessage]()
+    guard, silence = make_middleware(app := AsyncMock()), asyncio.Queue[AsgiMessage]()
     async with asyncio.TaskGroup() as tasks:
         slow = [tasks.create_task(guard(HOOK, silence.get, AsyncMock())) for _ in range(70)]
         await tasks.create_task(guard(HOOK, AsyncMock(side_effect=[PART, LAST]), AsyncMock()))
@@ -41,7 +41,7 @@ async def test_slow_anonymous_requests_do_not_block_webhooks() -> None:
     ("last", "status"), [({"type": "http.disconnect"}, 400), ({**LAST, "body": bytes(2**18)}, 413)]
 )
 async def test_incomplete_or_oversized_body_does_not_reach_route(last: AsgiMessage, status: int) -> None:
-    await guarding(app := AsyncMock())(HOOK, AsyncMock(side_effect=[PART, last]), send := AsyncMock())
+    await make_middleware(app := AsyncMock())(HOOK, AsyncMock(side_effect=[PART, last]), send := AsyncMock())
     app.assert_not_awaited()
     assert send.await_args_list[0].args[0]["status"] == status
 

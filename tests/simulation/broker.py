@@ -37,8 +37,8 @@ class SimBrokerServer:
         self.connections: list[SimBroker] = []
         self.attacker = BrokerAttacker(rng)
 
-    def connect(self, instance: SimProcess) -> SimBroker:
-        connection = SimBroker(self, instance)
+    def connect(self, process: SimProcess) -> SimBroker:
+        connection = SimBroker(self, process)
         self.connections.append(connection)
         return connection
 
@@ -105,13 +105,13 @@ class SimBrokerServer:
 class SimBroker:
     """The broker connection of one simulated process."""
 
-    def __init__(self, server: SimBrokerServer, instance: SimProcess) -> None:
-        self._server, self._process = server, instance
+    def __init__(self, server: SimBrokerServer, process: SimProcess) -> None:
+        self._server, self._process = server, process
         self._rng = server.rng
         self._connection: MemoryBroker | None = MemoryBroker(server.node) if server.up else None
         self._context = Context()
         """The context for the process's own reconnection logic, which must not run while the process is frozen."""
-        self._context.run(CURRENT_PROCESS.set, instance)
+        self._context.run(CURRENT_PROCESS.set, process)
         self._subscriptions: list[SimSubscription] = []
         self._closed = False
         self._cuts = 0
@@ -145,11 +145,11 @@ class SimBroker:
 
     def notify_queue_deleted(self, queue: str) -> bool:
         """Notify this connection's consumers of a queue that it was deleted, and return whether there are any."""
-        losers = [one for one in self._subscriptions if any(queue == known.name for known in one.queues)]
-        for subscription in losers:
-            if subscription.lost is not None:
-                self._server.loop.call_soon(subscription.lost, queue, context=self._context)
-        return bool(losers)
+        consumers = [one for one in self._subscriptions if any(queue == known.name for known in one.queues)]
+        for subscription in consumers:
+            if subscription.on_queue_lost is not None:
+                self._server.loop.call_soon(subscription.on_queue_lost, queue, context=self._context)
+        return bool(consumers)
 
     # ── The Broker interface ─────────────────────────────────────────────────────────────────────────────────
 
@@ -168,7 +168,7 @@ class SimBroker:
         cuts = self._cuts
         self._route(message)
         await asyncio.sleep(rng.choice((0.0, 0.0, 0.001, 0.01)))
-        if draw < faults.publish_lost + faults.publish_unsure:
+        if draw < faults.publish_lost + faults.confirm_lost:
             await asyncio.sleep(rng.choice((0.0, 0.5, 5.0)))
             raise BrokerUnavailableError("the simulated network lost a confirm")
         if cuts != self._cuts:
@@ -247,7 +247,7 @@ class SimSubscription:
         lost: QueueLostCallback | None,
     ) -> None:
         self._broker, self._server = broker, server
-        self.queues, self._prefetch, self.lost = queues, prefetch, lost
+        self.queues, self._prefetch, self.on_queue_lost = queues, prefetch, lost
         self._inner: MemorySubscription | None = None
         self._replaced = asyncio.Event()
         """Set when the inner subscription has been replaced, or when this subscription is closed."""
@@ -255,27 +255,29 @@ class SimSubscription:
         self._closed = False
 
     def renew(self, connection: MemoryBroker) -> None:
-        self._inner = run_sync(connection.subscribe(self.queues, prefetch=self._prefetch, on_queue_lost=self.lost))
+        self._inner = run_sync(
+            connection.subscribe(self.queues, prefetch=self._prefetch, on_queue_lost=self.on_queue_lost)
+        )
         if self._paused:
             run_sync(self._inner.pause())
-        over, self._replaced = self._replaced, asyncio.Event()
-        over.set()
+        replaced, self._replaced = self._replaced, asyncio.Event()
+        replaced.set()
 
     async def receive(self, limit: int) -> Sequence[Delivery]:
         while not self._closed:
             assert self._inner is not None
-            over = self._replaced
+            replaced = self._replaced
             try:
                 return await self._inner.receive(limit)
             except BrokerUnavailableError:  # The inner subscription has lost its connection.
-                await over.wait()
+                await replaced.wait()
         raise BrokerUnavailableError("this simulated subscription was closed")
 
     async def ack(self, deliveries: Iterable[Delivery]) -> None:
         some = list(deliveries)
         if not some:
             return
-        if self._server.rng.random() < self._server.faults.settle_cut:
+        if self._server.rng.random() < self._server.faults.disconnect_on_ack:
             self._broker.cut(self._server.rng.uniform(0, 4))
         inner = self._inner
         await asyncio.sleep(self._server.rng.choice((0.0, 0.0, 0.001)))

@@ -83,13 +83,13 @@ class SimClient:
 
     # ── Submissions ──────────────────────────────────────────────────────────────────────────────────────────
 
-    async def submit(self, workflow: dict[str, Any], keys: list[str], way: str) -> None:
+    async def submit(self, workflow: dict[str, Any], keys: list[str], transport: str) -> None:
         """Submit one run for each key, and retry until the submission is accepted."""
-        self._trace.add("client", "submit", way, *keys)
-        if way == "store":
+        self._trace.add("client", "submit", transport, *keys)
+        if transport == "store":
             for key in keys:
                 await self._insert(WorkflowDefinition.parse(workflow), key)
-        elif way == "blind":
+        elif transport == "blind":
             await self._publish_once(workflow, keys)
         else:
             await self._publish_until_answered(workflow, keys)
@@ -134,13 +134,13 @@ class SimClient:
 
     # ── Operator commands ────────────────────────────────────────────────────────────────────────────────────
 
-    async def cancel(self, key: str, way: str) -> None:
+    async def cancel(self, key: str, transport: str) -> None:
         """Cancel a run. A cancellation by message is repeated until the run has finished."""
         run = self._checks.accepted.get((OWNER, key))
         if run is None:
             return
-        self._trace.add("client", "cancel", way, run)
-        if way == "store":
+        self._trace.add("client", "cancel", transport, run)
+        if transport == "store":
             await self.send_command(run, "cancel")
             return
         while self._checks.get_run_state(run) not in FINAL_RUN_STATES:

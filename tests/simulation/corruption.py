@@ -27,8 +27,8 @@ _CORRUPT_VALUES: dict[str, tuple[Any, ...]] = {
 class RowCorruptor:
     """Corrupts task rows, and remembers the original values so that it can repair them."""
 
-    def __init__(self, disk: SimDatabase, rng: Random, trace: Trace) -> None:
-        self._disk, self._rng, self._trace = disk, rng, trace
+    def __init__(self, database: SimDatabase, rng: Random, trace: Trace) -> None:
+        self._database, self._rng, self._trace = database, rng, trace
         # The column, its original value, and the corrupted value.
         self._before: dict[tuple[str, int], tuple[str, Any, Any]] = {}
         self.tasks: set[tuple[str, int]] = set()
@@ -47,25 +47,25 @@ class RowCorruptor:
     def corrupt_one(self) -> None:
         """Corrupt one column of a random unfinished task, if there is such a task."""
         query = "SELECT run, n FROM tasks WHERE finished_at IS NULL ORDER BY run, n"
-        open_ = [task for task in self._disk.connection.execute(query).fetchall() if task not in self._before]
+        open_ = [task for task in self._database.connection.execute(query).fetchall() if task not in self._before]
         if not open_:
             return
         run, n = self._rng.choice(open_)
         column = self._rng.choice(sorted(_CORRUPT_VALUES))
-        found = self._disk.connection.execute(f"SELECT {column} FROM tasks WHERE run = ? AND n = ?", (run, n))
-        was, damaged = found.fetchone()[0], self._rng.choice(_CORRUPT_VALUES[column])
-        self._before[run, n] = column, was, damaged
+        found = self._database.connection.execute(f"SELECT {column} FROM tasks WHERE run = ? AND n = ?", (run, n))
+        original, corrupted = found.fetchone()[0], self._rng.choice(_CORRUPT_VALUES[column])
+        self._before[run, n] = column, original, corrupted
         self.tasks.add((run, n))
         self._trace.add("disk", "spoils", f"{run}/{n}", column)
-        self._replace(run, n, column, was, damaged)
+        self._replace(run, n, column, original, corrupted)
 
     def repair(self) -> None:
         """Restore the original values, except where a scheduler has overwritten the corrupted value since."""
-        for (run, n), (column, was, damaged) in self._before.items():
-            self._replace(run, n, column, damaged, was)
+        for (run, n), (column, original, corrupted) in self._before.items():
+            self._replace(run, n, column, corrupted, original)
         self._before.clear()
 
     def _replace(self, run: str, n: int, column: str, old: Any, new: Any) -> None:
         query = f"UPDATE tasks SET {column} = ? WHERE run = ? AND n = ? AND {column} = ?"
-        self._disk.connection.execute(query, (new, run, n, old))
-        self._disk.connection.commit()
+        self._database.connection.execute(query, (new, run, n, old))
+        self._database.connection.commit()

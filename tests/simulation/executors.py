@@ -84,14 +84,14 @@ class ExecutionLog:
             self.claimed_starts[ref] = worker
         self.active.setdefault(ref.task, []).append(execution)
         self.check(ref.task)
-        alike = [
+        same_key = [
             one
             for some in self.active.values()
             for one in some
             if one.key == execution.key and self._is_subject_to_lease(one)
         ]
-        if execution.key and len(alike) > 1:
-            self._loop.violate(f"two attempts of one key are at work: {alike[0].ref} and {alike[1].ref}")
+        if execution.key and len(same_key) > 1:
+            self._loop.violate(f"two attempts of one key are at work: {same_key[0].ref} and {same_key[1].ref}")
         return execution
 
     def end(self, execution: Execution, what: str) -> None:
@@ -128,26 +128,26 @@ class ExecutionLog:
 
     def check(self, task: TaskRef) -> None:
         """Check that at most one claimed attempt of a task is executing, as far as leases can guarantee it."""
-        at_work = [
+        executing = [
             execution
             for execution in self.active.get(task, ())
             if execution.claimed and self._is_subject_to_lease(execution)
         ]
-        if len(at_work) > 1:
-            who = " and ".join(f"{execution.ref} on {execution.worker}" for execution in at_work)
+        if len(executing) > 1:
+            who = " and ".join(f"{execution.ref} on {execution.worker}" for execution in executing)
             self._loop.violate(f"two claimed attempts of one task are at work: {who}")
 
     def _check_lease(self, execution: Execution) -> None:
         """Check that an execution inside a worker ends with its lease, even if no other attempt has started."""
-        mine = execution.assignment
+        assignment = execution.assignment
         if (
-            mine is None
-            or mine.lease_until_s is None
-            or mine.dispatch.on_lost != "retry"
+            assignment is None
+            or assignment.lease_until_s is None
+            or assignment.dispatch.on_lost != "retry"
             or not self._is_subject_to_lease(execution)
         ):
             return
-        late_s = self._loop.now_s - mine.lease_until_s
+        late_s = self._loop.now_s - assignment.lease_until_s
         if late_s > THAW_GRACE_S:
             self._loop.violate(f"{execution.ref} went on for {late_s:.1f} s after its lease on {execution.worker}")
 
@@ -185,14 +185,14 @@ class TaskBehavior:
     @classmethod
     def draw(cls, rng: Random, dispatch: Dispatch) -> TaskBehavior:
         seconds = rng.choice((0.0, 0.02, 0.3, 0.3, 1.5, 1.5, 5.0, 14.0, 40.0, 40.0)) * rng.uniform(0.5, 1.0)
-        ends = rng.choices(("well", "exit", "error", "hang", "wide"), (77, 10, 5, 5, 3))[0]
-        if ends == "wide" and dispatch.task_kind is TaskKind.JOB:
-            ends = "error"  # A job's exceptions never reach its worker.
-        if ends == "hang" and dispatch.timeout_s is None:
-            ends = "well"
+        outcome = rng.choices(("well", "exit", "error", "hang", "wide"), (77, 10, 5, 5, 3))[0]
+        if outcome == "wide" and dispatch.task_kind is TaskKind.JOB:
+            outcome = "error"  # A job's exceptions never reach its worker.
+        if outcome == "hang" and dispatch.timeout_s is None:
+            outcome = "well"
         if dispatch.body.get("checkpoint") and rng.random() < 0.4:
-            seconds, ends = seconds / 4, "saved"
-        return cls(seconds if ends != "hang" else 1e6, ends, rng.choice((0.0, 0.0, 0.1, 2.0)))
+            seconds, outcome = seconds / 4, "saved"
+        return cls(seconds if outcome != "hang" else 1e6, outcome, rng.choice((0.0, 0.0, 0.1, 2.0)))
 
 
 class SimInProcessExecutor:
@@ -219,8 +219,8 @@ class SimInProcessExecutor:
             if behavior.outcome == "error":
                 raise ValueError("it raised")
             if behavior.outcome == "wide":
-                wide = self._rng.choice(_UNUSUAL_EXCEPTIONS)
-                raise wide
+                error_type = self._rng.choice(_UNUSUAL_EXCEPTIONS)
+                raise error_type
             assignment.log("stdout", f"{assignment.ref} is done\n")
             return self._executions.make_output(assignment.dispatch)
         finally:

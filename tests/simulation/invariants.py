@@ -52,23 +52,23 @@ class InvariantChecker:
     """Checks the invariants of runs and tasks, and reports violations to the event loop."""
 
     def __init__(
-        self, loop: SimLoop, disk: SimDatabase, executions: ExecutionLog, trace: Trace, corruption: RowCorruptor
+        self, loop: SimLoop, database: SimDatabase, executions: ExecutionLog, trace: Trace, corruption: RowCorruptor
     ) -> None:
         """Create a checker. Runs with corrupted rows are not checked until the rows are repaired."""
         self._corruption = corruption
-        self._loop, self._disk, self._executions, self._trace = loop, disk, executions, trace
+        self._loop, self._database, self._executions, self._trace = loop, database, executions, trace
         self._changes = -1
         self._tasks: dict[tuple[str, int], TaskSnapshot] = {}
         self._rows: object = None
         self._runs: dict[str, RunSnapshot] = {}
         self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
-        self._overtaken: dict[str, set[int]] = defaultdict(set)
+        self._revised_after_start: dict[str, set[int]] = defaultdict(set)
         self.accepted: dict[tuple[str, str], str] = {}
         """The run ID that the client received for each owner and key."""
         self.reopened: set[str] = set()
         """The runs whose finished tasks may start again, for example after a retry or a rerun."""
-        self._semantics = WorkflowSemanticsChecker(disk.connection, self.reopened, loop.violate)
-        self.data: EventInvariantChecker | None = None
+        self._semantics = WorkflowSemanticsChecker(database.connection, self.reopened, loop.violate)
+        self.events: EventInvariantChecker | None = None
         executions.on_dispatch = self._semantics.check_dispatch
 
     # ── What clients observe ─────────────────────────────────────────────────────────────────────────────────
@@ -87,15 +87,17 @@ class InvariantChecker:
     # ── Checks after every commit ────────────────────────────────────────────────────────────────────────────
 
     def check_commit(self) -> None:
-        changes = self._disk.connection.total_changes
+        changes = self._database.connection.total_changes
         if changes == self._changes:
             return
         self._changes = changes
-        if self.data is not None:
-            self.data.check_commit()
+        if self.events is not None:
+            self.events.check_commit()
         for ref in list(self._executions.active):
             self._executions.check(ref)
-        rows = [self._disk.connection.execute(query).fetchall() for query in (RUNS_QUERY, TASKS_QUERY, *_EXTRA_QUERIES)]
+        rows = [
+            self._database.connection.execute(query).fetchall() for query in (RUNS_QUERY, TASKS_QUERY, *_EXTRA_QUERIES)
+        ]
         if (rows, self._corruption.runs) == self._rows:
             return  # Most commits only extend leases.
         self._rows = rows, self._corruption.runs
@@ -223,10 +225,10 @@ class InvariantChecker:
     def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
         """Load the dependencies of a run. A revision of its dependencies does not affect a task that has started."""
         query = "SELECT upstream, n, condition FROM needs WHERE run = ?"
-        needs = self._disk.connection.execute(query, (run,)).fetchall()
+        needs = self._database.connection.execute(query, (run,)).fetchall()
         if run in self._needs:
-            self._overtaken[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}
-            self._overtaken[run] -= {
+            self._revised_after_start[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}
+            self._revised_after_start[run] -= {
                 n for n, task in own.items() if task.state is TaskState.WAITING and task.unmet_needs
             }
         if own:
@@ -235,7 +237,7 @@ class InvariantChecker:
     def _check_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
         self._read_needs(run, own)
         lists = self._check_maps(run, own)
-        reading = {n for (n,) in self._disk.connection.execute(_WITHOUT_LIST, (run,))}
+        reading = {n for (n,) in self._database.connection.execute(_WITHOUT_LIST, (run,))}
         maps = {n: items for n, items in lists.items() if n not in reading}
         edges: dict[int, list[str | None]] = defaultdict(list)
         # For each chained map, the edge from its upstream map if that one failed or never had items.
@@ -276,7 +278,7 @@ class InvariantChecker:
                 continue
             # The task's map has a different list of items by now.
             left_out = task.parent in lists and task.n not in lists[task.parent]
-            is_free = left_out or task.n in self._overtaken[run] or self._semantics.is_marked_succeeded(task)
+            is_free = left_out or task.n in self._revised_after_start[run] or self._semantics.is_marked_succeeded(task)
             # The upstream map may have run again since.
             is_free |= run in self.reopened and task.state is TaskState.UPSTREAM_FAILED and bool(maps.get(task.n))
             if task.state is not TaskState.CANCELLED and not is_free:
@@ -285,7 +287,7 @@ class InvariantChecker:
     def _check_maps(self, run: str, own: dict[int, TaskSnapshot]) -> dict[int, range]:
         """Check that each map counts its items correctly and ends with the last. Return the item numbers by map."""
         chained = {n for _, n, condition in self._needs.get(run, ()) if condition == "each"}
-        rows = self._disk.connection.execute(_MAPS, (run,)).fetchall()
+        rows = self._database.connection.execute(_MAPS, (run,)).fetchall()
         for n, first, size, made, ended, failed, is_open in rows:
             # Until a map has its list of items, it counts the task that reads the list.
             items = [task for task in own.values() if task.parent == n and first <= task.n < first + (size or made)]
@@ -329,18 +331,20 @@ class InvariantChecker:
         decided_eagerly = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
         if left and not decided_eagerly:
             self._violate(f"the task {name} ({join}) is {task.state} before what it needs: {edges}")
-        fate = reference_joins.evaluate_join(join, known)
+        decision = reference_joins.evaluate_join(join, known)
         is_decided = task.state in FINAL_TASK_STATES - {
             TaskState.FAILED
         }  # A delay or an approval comes first, and the approval may be rejected.
-        if fate == "run" and chained in ("void", "broken") and is_decided:
-            fate = "skip" if chained == "void" else "fail"
+        if decision == "run" and chained in ("void", "broken") and is_decided:
+            decision = "skip" if chained == "void" else "fail"
         allowed = {
             TaskState.UPSTREAM_FAILED: "fail",
             TaskState.SKIPPED: "skip" if task.cause in ("case", "need") else "run",
         }
-        if fate != ("run" if task.cause == "awaits" else allowed.get(task.state, "run")):
-            self._violate(f"the task {name} is {task.state} ({task.cause}), and its needs ({join}) say: {fate} {edges}")
+        if decision != ("run" if task.cause == "awaits" else allowed.get(task.state, "run")):
+            self._violate(
+                f"the task {name} is {task.state} ({task.cause}), and its needs ({join}) say: {decision} {edges}"
+            )
 
     # ── Final checks ─────────────────────────────────────────────────────────────────────────────────────────
 
@@ -376,7 +380,7 @@ class InvariantChecker:
     def list_runs_awaiting(self, runs: set[str]) -> set[str]:
         """Return the runs that wait, directly or transitively, for an unfinished run among `runs`."""
         behind: dict[str, list[str]] = defaultdict(list)
-        for topic, run, wait in self._disk.connection.execute("SELECT topic, key, wait FROM interests"):
+        for topic, run, wait in self._database.connection.execute("SELECT topic, key, wait FROM interests"):
             if topic == "inheritance" and self.get_run_state(run) not in FINAL_RUN_STATES:
                 behind[run].append(wait.partition("/")[0])
         return find_downstream(runs, behind.__getitem__) - runs
@@ -390,7 +394,9 @@ class InvariantChecker:
 
     def list_starved_runs(self, workers: Iterable[WorkerIdentity]) -> set[str]:
         """Return the runs with a ready task that fits on no worker, because corrupted tasks occupy too many slots."""
-        weights = {(run, n): one for run, n, one in self._disk.connection.execute("SELECT run, n, slots FROM tasks")}
+        weights = {
+            (run, n): one for run, n, one in self._database.connection.execute("SELECT run, n, slots FROM tasks")
+        }
         held, max_free = Counter[str | None](), Counter[str]()
         for key in self._corruption.tasks & self._tasks.keys():
             if self._tasks[key].state in IN_FLIGHT_STATES:
@@ -411,7 +417,7 @@ class InvariantChecker:
 
     def find_shard_imbalance(self, schedulers: list[str]) -> dict[str | None, int]:
         """Return the number of shards per leader, or an empty dict if these schedulers share all shards evenly."""
-        rows = self._disk.connection.execute("SELECT leader, count(*) FROM shards GROUP BY leader").fetchall()
+        rows = self._database.connection.execute("SELECT leader, count(*) FROM shards GROUP BY leader").fetchall()
         owned = dict.fromkeys(schedulers, 0) | dict(rows)
         even = owned.keys() == set(schedulers) and max(owned.values()) - min(owned.values()) <= 1
         return {} if even else owned
@@ -420,7 +426,7 @@ class InvariantChecker:
         return bool(self._query_scalar("SELECT count(*) FROM runs WHERE owner = ? AND key = ?", owner, key))
 
     def _query_scalar(self, query: str, *values: Any) -> int:
-        count: int = self._disk.connection.execute(query, values).fetchone()[0]
+        count: int = self._database.connection.execute(query, values).fetchone()[0]
         return count
 
     def _violate(self, message: str) -> None:

@@ -107,7 +107,7 @@ def _keep_state_after_failed_commit() -> Sequence[Patch]:
     return [(TickLoop, "_tick", tick)]
 
 
-def _finish_what_is_lost() -> Sequence[Patch]:
+def _succeed_on_lease_expiry() -> Sequence[Patch]:
     """Mark an attempt as succeeded when its lease expires."""
     from warrener_services.scheduler.handlers import timers as due
 
@@ -169,7 +169,7 @@ def _fail_at_checkpoints() -> Sequence[Patch]:
     return [(reports, "continue_if_requested", lambda *_: False)]
 
 
-def _grow_nothing() -> Sequence[Patch]:
+def _disable_timeout_growth() -> Sequence[Patch]:
     """Give every retry the timeout of the first attempt instead of increasing it."""
     return [(attempt_specs, "_can_grow", lambda *_: False)]
 
@@ -203,7 +203,7 @@ def _drop_watched_events() -> Sequence[Patch]:
     return [(processor, "append_subscription_events", lambda journal, name, lines: original(journal, name, lines[:3]))]
 
 
-def _take_the_retracted() -> Sequence[Patch]:
+def _consume_retracted_versions() -> Sequence[Patch]:
     """Allow triggers to consume a data set version in any state, including retracted."""
     return [(consumer, "rank_version_state", lambda state: 1)]
 
@@ -243,7 +243,7 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "place-anew-too-early": _requeue_before_lease_ends,
     "settle-before-the-commit": _settle_before_the_commit,
     "keep-the-book-after-a-failure": _keep_state_after_failed_commit,
-    "finish-what-is-lost": _finish_what_is_lost,
+    "finish-what-is-lost": _succeed_on_lease_expiry,
     "skip-the-schedulers-fence": _skip_the_schedulers_fence,
     "believe-strangers": _accept_forged_reports,
     "trust-every-row": _trust_every_row,
@@ -252,12 +252,12 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "ask-nobody": _skip_approvals,
     "throttle-nothing": _throttle_nothing,
     "fail-at-checkpoints": _fail_at_checkpoints,
-    "grow-nothing": _grow_nothing,
+    "grow-nothing": _disable_timeout_growth,
     "pass-nothing-over": _ignore_skip_commands,
     "let-all-lead": _disable_single_flight,
     "wake-no-wait": _wake_no_wait,
     "drop-watched-events": _drop_watched_events,
-    "take-the-retracted": _take_the_retracted,
+    "take-the-retracted": _consume_retracted_versions,
     "wait-for-no-silence": _disable_debounce,
     "meet-every-window": _meet_every_window,
     "hear-no-answer": _ignore_callbacks,

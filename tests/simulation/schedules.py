@@ -74,10 +74,10 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
         )
 
 
-def list_schedule_violations(disk: SimDatabase) -> list[str]:
+def list_schedule_violations(database: SimDatabase) -> list[str]:
     """Return a description of everything that is wrong or still incomplete."""
     return [
         description
         for description, rows in _FORBIDDEN_ROWS.items()
-        if disk.connection.execute(f"SELECT 1 FROM {rows}").fetchall()
+        if database.connection.execute(f"SELECT 1 FROM {rows}").fetchall()
     ]

@@ -177,13 +177,13 @@ class Simulator:
             await SqlStore(InlineSqliteDriver(self.database.engine)).transact(
                 lambda tx: producers.set_up(tx, self.shards)
             )
-            self.checks.data = EventInvariantChecker(self.database.connection, self.loop, self.checks.reopened)
+            self.checks.events = EventInvariantChecker(self.database.connection, self.loop, self.checks.reopened)
         for service in self.services:
             self._start(service)
         client = self._admin = self._make_client()
-        beside = [asyncio.ensure_future(client.listen()), asyncio.ensure_future(client.answer_approvals())]
-        if self.checks.data:
-            beside.append(asyncio.ensure_future(client.complete(self.executions.tokens)))
+        client_tasks = [asyncio.ensure_future(client.listen()), asyncio.ensure_future(client.answer_approvals())]
+        if self.checks.events:
+            client_tasks.append(asyncio.ensure_future(client.complete(self.executions.tokens)))
         self._plan_work(client)
         gossip = asyncio.ensure_future(self._run_gossip())
         self.loop.on_step = self._maybe_inject_fault
@@ -206,14 +206,14 @@ class Simulator:
             await self._wait_until_empty(
                 "the ledger is wrong", FINISH_TIMEOUT_S, lambda: list_schedule_violations(self.database)
             )
-        if data := self.checks.data:
+        if data := self.checks.events:
             await self._wait_until_empty(
                 "the data are wrong", FINISH_TIMEOUT_S, lambda: self._ensure_final(client) or data.list_violations()
             )
         await self._wait_until_empty("left over", DRAIN_TIMEOUT_S, self._list_leftovers)
-        for task in (gossip, *beside):
+        for task in (gossip, *client_tasks):
             task.cancel()
-        await asyncio.wait([gossip, *beside])
+        await asyncio.wait([gossip, *client_tasks])
 
     async def _wait_until_empty(self, description: str, within_s: float, remaining: Callable[[], Any]) -> None:
         until_s = self.loop.now_s + within_s
@@ -240,8 +240,8 @@ class Simulator:
         left = self.checks.list_unfinished()
         for run in self.checks.list_held():
             # Act as the operator that `on_lost: hold` waits for. Only a second cancellation ends a cleanup task.
-            again = CANCEL_ALL_DETAIL if run in self._helped else None
-            self._helped.add(run)
+            again = CANCEL_ALL_DETAIL if run in self._cancelled_held_runs else None
+            self._cancelled_held_runs.add(run)
             self._background_tasks.append(asyncio.ensure_future(client.send_command(run, "cancel", again)))
         return left
 
@@ -263,7 +263,7 @@ class Simulator:
 
     def _create_services(self) -> None:
         rng = self.rng
-        self._helped: set[str] = set()
+        self._cancelled_held_runs: set[str] = set()
         for n in range(rng.choice((1, 2, 2, 3))):
             self._add_service(f"scheduler-{n}", self._run_scheduler)
         sites = rng.choice((["here"], ["here"], ["here", "there"]))
@@ -287,15 +287,15 @@ class Simulator:
         slots = self.rng.choice((2, 3, 4) if first else (1, 2, 4))
 
         async def main(service: SimService, broker: SimBroker, store: SimStore, rng: Random) -> None:
-            place = SiteLayout(site, Path("/dev/null/nowhere"))  # No file can be created below this path.
+            layout = SiteLayout(site, Path("/dev/null/nowhere"))  # No file can be created below this path.
             executor = (
-                SimJobExecutor(self.runners[name], place, self.loop, rng)
+                SimJobExecutor(self.runners[name], layout, self.loop, rng)
                 if kind is TaskKind.JOB
                 else SimInProcessExecutor(kind, name, self.executions, rng)
             )
             instance_id = new_instance_id(service.clock.now(), rng)
             identity = WorkerIdentity(
-                WorkerName(name), instance_id, kind, tuple(apps), place, slots, name, f"host-{name}"
+                WorkerName(name), instance_id, kind, tuple(apps), layout, slots, name, f"host-{name}"
             )
             self._workers[name] = identity
             dependencies = WorkerDependencies(
@@ -340,10 +340,10 @@ class Simulator:
         number = 0
         if self.seed % 3 == 1:
             self._background_tasks.append(asyncio.ensure_future(client.deploy(self.seed)))
-        if self.checks.data:
+        if self.checks.events:
             self._background_tasks.append(asyncio.ensure_future(client.feed()))
         for _ in range(rng.randint(2, 5)):
-            workflow = workflows.generate_workflow(rng, with_data=bool(self.checks.data))
+            workflow = workflows.generate_workflow(rng, with_data=bool(self.checks.events))
             keys = [f"key-{number + n}" for n in range(rng.choice((1, 1, 2)))]
             number += len(keys)
             background_job = self._submit_and_intervene(client, workflow, keys, rng.uniform(0, 40))
@@ -355,9 +355,9 @@ class Simulator:
         rng = self.rng
         cancel_after_s = rng.choice((None, None, None, 0.5, 5.0, 20.0, 40.0))
         retry_after_s = rng.choice((None, None, 20.0, 60.0))
-        ways = rng.choice((["reply"], ["store"], ["blind"], ["reply", "reply"], ["store", "reply"]))
+        transports = rng.choice((["reply"], ["store"], ["blind"], ["reply", "reply"], ["store", "reply"]))
         await asyncio.sleep(after_s)
-        await asyncio.gather(*(client.submit(workflow, keys, way) for way in ways))
+        await asyncio.gather(*(client.submit(workflow, keys, transport) for transport in transports))
         for _ in range(rng.choice((0, 0, 1, 2))):
             await asyncio.sleep(rng.choice((0.2, 1.0, 4.0)))
             await client.revise(keys[-1], rng.choice(("change", "add", "skip")), rng.choice([*workflow["tasks"]]))

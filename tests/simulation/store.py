@@ -58,11 +58,11 @@ class SimStore:
     """The store of one simulated process, which adds latency and failures to the shared database."""
 
     def __init__(
-        self, disk: SimDatabase, rng: Random, faults: FaultRates, trace: Trace, committed: Callable[[], None]
+        self, database: SimDatabase, rng: Random, faults: FaultRates, trace: Trace, committed: Callable[[], None]
     ) -> None:
-        self._disk, self._rng, self._faults, self._trace = disk, rng, faults, trace
+        self._database, self._rng, self._faults, self._trace = database, rng, faults, trace
         self._committed = committed
-        self._sql = SqlStore(InlineSqliteDriver(disk.engine))
+        self._sql = SqlStore(InlineSqliteDriver(database.engine))
         self._last = PendingWrite()
 
     async def migrate(self, *, shards: int) -> Installation:
@@ -103,20 +103,20 @@ class SimStore:
         return await self._sql.read(self._track_transaction(work))
 
     def _track_transaction(self, work: Callable[[Transaction], T]) -> Callable[[Transaction], T]:
-        def alone(tx: Transaction) -> T:
-            self._disk.in_transaction = True
+        def tracked(tx: Transaction) -> T:
+            self._database.in_transaction = True
             try:
                 return work(tx)
             finally:
-                self._disk.in_transaction = False
+                self._database.in_transaction = False
 
-        return alone
+        return tracked
 
     async def close(self) -> None:
         """Do nothing, because the database outlives its users."""
 
     async def _simulate_latency(self) -> None:
-        if not self._disk.up:
+        if not self._database.up:
             await asyncio.sleep(1)
             raise StoreUnavailableError("the simulated database is away")
         await asyncio.sleep(self._rng.choice((0.0, 0.0, 0.002, 0.02)))

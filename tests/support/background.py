@@ -9,9 +9,9 @@ from typing import Any
 
 
 @asynccontextmanager
-async def run_in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
+async def run_in_background(*coroutines: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
     """Run the coroutines until the context exits, and then cancel them. An exception in one of them fails the test."""
-    tasks = [asyncio.create_task(one) for one in work]
+    tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     try:
         yield
     finally:

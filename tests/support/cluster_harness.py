@@ -165,13 +165,13 @@ class ClusterHarness:
     def submit(
         self, tasks: Mapping[str, Any], owner: str = "me", top: Mapping[str, Any] | None = None, **request_fields: Any
     ) -> RunId:
-        answer = self.try_submit(tasks, owner, top, **request_fields)
-        assert answer.run is not None, answer.problems
-        return answer.run
+        result = self.try_submit(tasks, owner, top, **request_fields)
+        assert result.run is not None, result.problems
+        return result.run
 
     def send_command(self, run: RunId, action: Any, **detail: Any) -> None:
-        wanted = [NewRunCommand(run, action, self.first_scheduler.now, detail=dump_json(detail) if detail else None)]
-        self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=wanted))))
+        commands = [NewRunCommand(run, action, self.first_scheduler.now, detail=dump_json(detail) if detail else None)]
+        self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
 
     def list_starts(self, run: RunId) -> list[StartedAttempt]:
         return [one for one in self.starts if one.dispatch.run == run]
@@ -206,18 +206,18 @@ class ClusterHarness:
 
     def _finish_attempts(self) -> None:
         stopped = {stop.ref for worker in self.workers.values() for stop in worker.stops}
-        over = [one for one in self.running if one.ends_s <= self.now_s or one.dispatch.ref in stopped]
-        self.running = [one for one in self.running if all(one is not other for other in over)]
+        finished = [one for one in self.running if one.ends_s <= self.now_s or one.dispatch.ref in stopped]
+        self.running = [one for one in self.running if all(one is not other for other in finished)]
         for harness in self.schedulers:
             self.deliver(
-                harness, *(self._report(one) for one in over if get_run_shard(one.dispatch.run) in harness.epochs)
+                harness, *(self._report(one) for one in finished if get_run_shard(one.dispatch.run) in harness.epochs)
             )
 
-    def _report(self, one: StartedAttempt) -> ReportBatch:
-        fails = one.dispatch.body["argv"][0] == "fail" or one.ends_s > self.now_s
-        one.ends_s = self.now_s
-        how = {"outcome": AttemptOutcome.FAILED, "cause": FailureCause.EXIT, "exit_code": 1} if fails else {}
-        return self.workers[one.worker].report(one.grant, seconds=self.now_s - one.at_s, **how)
+    def _report(self, attempt: StartedAttempt) -> ReportBatch:
+        fails = attempt.dispatch.body["argv"][0] == "fail" or attempt.ends_s > self.now_s
+        attempt.ends_s = self.now_s
+        failure_fields = {"outcome": AttemptOutcome.FAILED, "cause": FailureCause.EXIT, "exit_code": 1} if fails else {}
+        return self.workers[attempt.worker].report(attempt.grant, seconds=self.now_s - attempt.at_s, **failure_fields)
 
     def _claim_dispatches(self) -> None:
         """Make the workers claim the dispatches for which they have free slots, highest priority first."""
@@ -226,13 +226,13 @@ class ClusterHarness:
             free[one.worker] -= one.dispatch.slots
         waiting, self.queued, taken = sorted(self.queued, key=lambda one: -one[1].priority), [], []
         for queue, dispatch in waiting:
-            able = [
+            eligible = [
                 name
                 for name in free
                 if queue in (f"worker.{name}", "dedicated" in self.heartbeat_fields[name] or "job")
             ]
-            if able := [name for name in able if free[name] >= dispatch.slots]:
-                taken.append((self.workers[self.rng.choice(able)], dispatch))
+            if eligible := [name for name in eligible if free[name] >= dispatch.slots]:
+                taken.append((self.workers[self.rng.choice(eligible)], dispatch))
                 free[taken[-1][0].name] -= dispatch.slots
             else:
                 self.queued.append((queue, dispatch))

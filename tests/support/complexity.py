@@ -26,8 +26,8 @@ def is_superlinear(
 def _measure_cpu_s(work: Callable[[int], object], size: int) -> float:
     gc.disable()  # A collection would scan all objects that other tests left behind.
     try:
-        began = time.thread_time()
+        started_s = time.thread_time()
         work(size)
-        return time.thread_time() - began
+        return time.thread_time() - started_s
     finally:
         gc.enable()

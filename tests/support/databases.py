@@ -46,9 +46,9 @@ def open_database(url: str) -> Iterator[StoreFactory]:
         yield lambda: SqlStore(InlineSqliteDriver(engine))
         engine.dispose()
     elif url == "simulated":
-        disk, trace = SimDatabase(SHARDS), Trace(asyncio.get_running_loop().time)
-        yield lambda: SimStore(disk, Random(1), FaultRates(), trace, committed=lambda: None)
-        disk.close()
+        database, trace = SimDatabase(SHARDS), Trace(asyncio.get_running_loop().time)
+        yield lambda: SimStore(database, Random(1), FaultRates(), trace, committed=lambda: None)
+        database.close()
     else:
         yield lambda: open_store(url)
 

@@ -59,10 +59,10 @@ class _InProcessConnection(BlockingConnection):
         _CurrentGateway.gateway = self._harness.gateway
         _CurrentGateway.gateway.broker = AsyncMock()
         with patch.object(circuits, "PROPAGATION_DELAY_S", 0), patch.object(subscriptions, "PROPAGATION_DELAY_S", 0):
-            answer = asyncio.run(send())
-        if answer.is_error:
-            raise InvalidRequestError(f"{answer.status_code} {answer.json()['problems']}")
-        return answer.json()
+            response = asyncio.run(send())
+        if response.is_error:
+            raise InvalidRequestError(f"{response.status_code} {response.json()['problems']}")
+        return response.json()
 
 
 class InProcessClient(Client):
@@ -158,14 +158,14 @@ class EventsHarness(SchedulesHarness):
 
     def answer_sensor_checks(self, state: str, **more: Any) -> list[SensorCheck]:
         """Answer the event processor's pending sensor checks with `state`, and return those checks."""
-        wanted, self.event_processor.sensors.requests = self.event_processor.sensors.requests, {}
+        requests, self.event_processor.sensors.requests = self.event_processor.sensors.requests, {}
         run_sync(
             self.event_processor.handle_sensor_results(
-                {name: (one, SensorResult(state=state, **more)) for name, one in wanted.items()}
+                {name: (one, SensorResult(state=state, **more)) for name, one in requests.items()}
             )
         )
         self.settle()
-        return [one.check for one in wanted.values()]
+        return [one.check for one in requests.values()]
 
     def explain(self, run: RunId, task: str = "a") -> str:
         return str(self.client._send(HttpRequest("GET", f"/runs/{run}/tasks/{task}/explanation")))
@@ -179,4 +179,4 @@ class EventsHarness(SchedulesHarness):
         rows = run_sync(
             self.store.read_raw(lambda db: db.exec_driver_sql("SELECT kind, text, resolved FROM alerts").all())
         )
-        return [(text, bool(over)) for its, text, over in rows if its == kind]
+        return [(text, bool(is_resolved)) for alert_kind, text, is_resolved in rows if alert_kind == kind]

@@ -17,9 +17,9 @@ from warrener.worker.executor import Assignment
 from warrener_plugins.external.executor import ExternalSettings, load_external_executors
 
 
-def read_doc_example(language: str, begins: str = "") -> str:
+def read_doc_example(language: str, prefix: str = "") -> str:
     page = (Path(__file__).parents[2] / "docs/external-jobs.md").read_text()
-    return begins + page.partition(f"```{language}\n{begins}")[2].partition("```")[0]
+    return prefix + page.partition(f"```{language}\n{prefix}")[2].partition("```")[0]
 
 
 class ExternalJobHarness(EventsHarness):
@@ -59,8 +59,8 @@ class ExternalJobHarness(EventsHarness):
         """Advance the clock, run the status checks that are then due, and return the task's state."""
         self.event_processor.sensors.requests.clear()
         self.advance_and_settle(seconds=30)
-        for wanted in [*self.event_processor.sensors.requests.values()]:
-            self.answer_sensor_checks(**asyncio.run(run_sensor_check(self.executor, wanted.check)).model_dump())
+        for request in [*self.event_processor.sensors.requests.values()]:
+            self.answer_sensor_checks(**asyncio.run(run_sensor_check(self.executor, request.check)).model_dump())
         return self.get_task(run).state
 
     def poll_to_end(self, run: Any) -> str:

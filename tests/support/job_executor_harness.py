@@ -70,10 +70,10 @@ class JobExecutorHarness:
         """Start a job, leave it running as an exiting worker would, and return the attempt directory."""
         assignment = self.make_assignment(script, **body)
         directory = self.site.attempts_dir / assignment.ref.file_name
-        performing = asyncio.create_task(self.executor.execute(assignment))
+        execution = asyncio.create_task(self.executor.execute(assignment))
         await wait_until(lambda: get_command_pid(directory))
-        performing.cancel()
-        await asyncio.wait({performing})
+        execution.cancel()
+        await asyncio.wait({execution})
         return directory
 
     def list_processes(self, ref: AttemptRef) -> list[str]:

@@ -172,15 +172,15 @@ class FakeWorker:
         """The slot limits that the worker received, in order. `None` means that it may use all slots."""
         return [limit.slots for limit in self.limits]
 
-    def receive(self, answers: SchedulerReply) -> None:
-        self.receipts += answers.receipts
-        self.stops += answers.stops
-        if answers.instance_id == self.instance_id:
-            self.proof = answers.instance_token or self.proof
-            self.limits += [answers.limit] if answers.limit else []
-            self.grants += answers.grants
-            self.refusals += [(refusal.ref, refusal.reason) for refusal in answers.rejections]
-            self.extended += [part.ref for extension in answers.extensions for part in extension.attempts]
+    def receive(self, reply: SchedulerReply) -> None:
+        self.receipts += reply.receipts
+        self.stops += reply.stops
+        if reply.instance_id == self.instance_id:
+            self.proof = reply.instance_token or self.proof
+            self.limits += [reply.limit] if reply.limit else []
+            self.grants += reply.grants
+            self.refusals += [(refusal.ref, refusal.reason) for refusal in reply.rejections]
+            self.extended += [part.ref for extension in reply.extensions for part in extension.attempts]
 
     def heartbeat(self, *held: ClaimGrant, state: str = "up", **more: Any) -> Heartbeat:
         message = Heartbeat(
@@ -206,9 +206,16 @@ class FakeWorker:
         )
 
     def report(
-        self, one: Dispatch | ClaimGrant, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **more: Any
+        self, attempt: Dispatch | ClaimGrant, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **more: Any
     ) -> ReportBatch:
-        report = {"run": one.run, "n": one.n, "attempt": one.attempt, "token": one.token, "outcome": outcome, **more}
+        report = {
+            "run": attempt.run,
+            "n": attempt.n,
+            "attempt": attempt.attempt,
+            "token": attempt.token,
+            "outcome": outcome,
+            **more,
+        }
         return ReportBatch(worker=self.name, instance_id=self.instance_id, reports=[AttemptReport(**report)])
 
 
@@ -292,8 +299,8 @@ class SchedulerHarness:
             self.expand_run(run)
         self._sent = [message.message_id for message in effects.reliable_messages]
         if self._heartbeat_requested:
-            called, self._heartbeat_requested = self._heartbeat_requested, []
-            self.deliver(*(worker.heartbeat() for worker in called))
+            requested_workers, self._heartbeat_requested = self._heartbeat_requested, []
+            self.deliver(*(worker.heartbeat() for worker in requested_workers))
         if effects.postponed:
             self.deliver(*effects.postponed)
         if effects.needs_rebalance:
@@ -320,8 +327,8 @@ class SchedulerHarness:
 
     def expand_run(self, run: RunId) -> None:
         """Plan a large run, as the scheduler loop does outside of the ticks."""
-        growth = self.engine.state.runs.expansions[run]
-        growth.chunks.extend(self.transact(self.engine.build_planning_job(run, growth, self.now).plan))
+        expansion = self.engine.state.runs.expansions[run]
+        expansion.chunks.extend(self.transact(self.engine.build_planning_job(run, expansion, self.now).plan))
         self.engine.state.schedule_poll(self.now)
 
     def advance(self, **duration: float) -> None:
@@ -389,10 +396,10 @@ class SchedulerHarness:
 
     # ── Workers and clients ──────────────────────────────────────────────────────────────────────────────────
 
-    def add_workers(self, *two_workers: FakeWorker) -> None:
+    def add_workers(self, *workers: FakeWorker) -> None:
         """Register workers by delivering their first heartbeats."""
-        self.workers.update({worker.name: worker for worker in two_workers})
-        self.deliver(*(worker.heartbeat() for worker in two_workers))
+        self.workers.update({worker.name: worker for worker in workers})
+        self.deliver(*(worker.heartbeat() for worker in workers))
 
     def make_submission(self, tasks: Mapping[str, Any], *requests: RunSubmission) -> SubmitMessage:
         workflow = {"workflow": "w", "tasks": dict(tasks)}

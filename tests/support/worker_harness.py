@@ -105,7 +105,7 @@ class ScriptedExecutor:
         self.started: list[AttemptRef] = []
         self.stopped: list[tuple[AttemptRef, str | None]] = []
         self.extensions: list[float] = []
-        self.forgotten: list[AttemptRef] = []
+        self.cleaned_up: list[AttemptRef] = []
         self.recoverable: list[Assignment] = []
         self.changed = asyncio.Condition()
 
@@ -113,8 +113,8 @@ class ScriptedExecutor:
         self.started.append(assignment.ref)
         await self._notify()
         try:
-            act = self.actions.get(assignment.dispatch.n)
-            return await act(assignment) if act else {"n": assignment.dispatch.n}
+            action = self.actions.get(assignment.dispatch.n)
+            return await action(assignment) if action else {"n": assignment.dispatch.n}
         except asyncio.CancelledError:
             self.stopped.append((assignment.ref, assignment.stop_reason))
             raise
@@ -128,7 +128,7 @@ class ScriptedExecutor:
         return self.recoverable
 
     async def clean_up(self, ref: AttemptRef) -> None:
-        self.forgotten.append(ref)
+        self.cleaned_up.append(ref)
         await self._notify()
 
     async def _notify(self) -> None:
@@ -228,7 +228,7 @@ class FakeScheduler:
         signed = {SIGNATURE_HEADER: self.signer.sign(body) if signature is None else signature, **(headers or {})}
         await self._publish(topology.DISPATCH_EXCHANGE, task_queue, DispatchBatch.KIND, body, signed)
 
-    async def answer(self, instance_id: str | None = None, **parts: Any) -> None:
+    async def send_reply(self, instance_id: str | None = None, **parts: Any) -> None:
         body = SchedulerReply(
             instance_id=instance_id or self.instance_id, **{"last_heartbeat_seq": self._last_seq, **parts}
         )
@@ -237,7 +237,7 @@ class FakeScheduler:
         )
 
     async def grant(self, claims: ClaimBatch, **more: Any) -> None:
-        await self.answer(grants=[self.make_grant(claim, claims.seq) for claim in claims.claims], **more)
+        await self.send_reply(grants=[self.make_grant(claim, claims.seq) for claim in claims.claims], **more)
 
     def make_grant(self, claim: AttemptModel, seq: int) -> ClaimGrant:
         return ClaimGrant(**_get_ref_fields(claim), token=self.make_token(claim), seq=seq)
@@ -250,20 +250,20 @@ class FakeScheduler:
             ClaimRejection(**_get_ref_fields(claim), reason=reason, seq=claims.seq, requeue=back)
             for claim in claims.claims
         ]
-        await self.answer(rejections=refusals)
+        await self.send_reply(rejections=refusals)
 
     async def send_receipts(self, *reports: AttemptReport, instance_id: str | None = None) -> None:
-        await self.answer(
+        await self.send_reply(
             instance_id=instance_id,
             receipts=[ReportReceipt(**_get_ref_fields(report), applied=True) for report in reports],
         )
 
     async def stop(self, part: AttemptModel, reason: str) -> None:
-        await self.answer(stops=[StopCommand(**_get_ref_fields(part), reason=reason)])  # type: ignore[arg-type]
+        await self.send_reply(stops=[StopCommand(**_get_ref_fields(part), reason=reason)])  # type: ignore[arg-type]
 
     async def extend(self, beat: Heartbeat) -> None:
         attempts = [AttemptModel(**_get_ref_fields(held)) for held in beat.attempts]
-        await self.answer(extensions=[LeaseExtension(seq=beat.seq, attempts=attempts)])
+        await self.send_reply(extensions=[LeaseExtension(seq=beat.seq, attempts=attempts)])
 
     async def request_heartbeats(self) -> None:
         await self._publish(
@@ -295,9 +295,11 @@ class WorkerHarness:
         identity = WorkerIdentity(
             scheduler.worker, instance_id, executor.kind, options.pop("apps", apps), site, slots, "h1", member
         )
-        around = {name: options.pop(name) for name in ("load", "attributes", "sample_host") if name in options}
+        dependency_options = {
+            name: options.pop(name) for name in ("load", "attributes", "sample_host") if name in options
+        }
         dependencies = WorkerDependencies(
-            self.broker, scheduler.signer.get_verifier(), self.clock, rng, self.spool, **around
+            self.broker, scheduler.signer.get_verifier(), self.clock, rng, self.spool, **dependency_options
         )
         self.service = WorkerService(executor, identity, dependencies, WorkerConfig(**{"grace_s": 5.0, **options}))
 

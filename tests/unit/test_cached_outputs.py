@@ -16,7 +16,7 @@ from warrener_services.job_submission.cache_attempts import CacheAttemptRunner
 MAKER, READER = RunId("01h8xk2m01h8xk2m"), RunId("01h8xk2m01h8xk2n")
 
 
-def order(run: RunId, attempt: int, /, **background_job: Any) -> Any:
+def make_dispatch(run: RunId, attempt: int, /, **background_job: Any) -> Any:
     fields = {"run": run, "n": 0, "attempt": attempt, "project": "default", "run_site": None, "iteration": 0}
     return SimpleNamespace(ref=AttemptRef(run, 0, attempt), body={"cache_attempt": background_job}, **fields)
 
@@ -32,8 +32,8 @@ async def test_files_replaced_by_rerun_are_cache_miss(tmp_path: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
     for attempt in (1, 2):
         (made / "out").write_text(f"of attempt {attempt}")
-        await runner.record_output_digest(order(MAKER, attempt), ["out"])
+        await runner.record_output_digest(make_dispatch(MAKER, attempt), ["out"])
     with pytest.raises(TaskFailedError, match="missing or have changed"):
-        await runner.run(order(READER, 1, fetch=["out"], run=MAKER, n=0, attempt=1))
-    await runner.run(order(READER, 2, fetch=["out"], run=MAKER, n=0, attempt=2))
+        await runner.run(make_dispatch(READER, 1, fetch=["out"], run=MAKER, n=0, attempt=1))
+    await runner.run(make_dispatch(READER, 2, fetch=["out"], run=MAKER, n=0, attempt=2))
     assert (read / "out").read_text() == "of attempt 2"

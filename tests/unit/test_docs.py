@@ -83,9 +83,9 @@ def test_every_python_example_compiles(text: str) -> None:
 
 @pytest.mark.parametrize("page", ["branches.md", "maps.md"])
 def test_python_examples_that_need_no_server_run(page: str) -> None:
-    programs = [text for content, text in _BLOCK.findall((DOCS / page).read_text()) if content == "python"]
-    assert programs
-    for text in programs:
+    scripts = [text for content, text in _BLOCK.findall((DOCS / page).read_text()) if content == "python"]
+    assert scripts
+    for text in scripts:
         found: dict[str, Workflow] = {}
         exec(text, found)
         assert load_workflow(found["wf"].to_yaml()).plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
@@ -172,26 +172,26 @@ def test_relative_links_resolve(page: Path) -> None:
 def test_paths_in_architecture_and_extending_pages_exist() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
-    shown_only = {"gateway/pages/", "warrener_services/"}
+    hypothetical = {"gateway/pages/", "warrener_services/"}
     for page in ("architecture.md", "extending.md"):
         named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
-        paths = [ROOT / places[place] / rest for place, rest in named if rest not in shown_only]
+        paths = [ROOT / places[place] / rest for place, rest in named if rest not in hypothetical]
         assert paths
         assert [path for path in paths if not path.exists()] == []
 
 
 def test_files_named_in_how_it_works_page_exist() -> None:
     tops = ("common", "services", "plugins", "tests", "benchmarks", "scripts", "examples")
-    there = [f"/{path.relative_to(ROOT)}" for top in tops for path in (ROOT / top).rglob("*.py")]
+    existing = [f"/{path.relative_to(ROOT)}" for top in tops for path in (ROOT / top).rglob("*.py")]
     named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "how-it-works.md").read_text())
     assert len(named) > 20
-    assert [name for name in named if not any(path.endswith(f"/{name}") for path in there)] == []
+    assert [name for name in named if not any(path.endswith(f"/{name}") for path in existing)] == []
 
 
 def test_every_script_is_listed_in_readme() -> None:
     listed = (ROOT / "scripts/README.md").read_text()
-    programs = [path.name for path in (ROOT / "scripts").iterdir() if path.is_file() and path.suffix == ""]
-    assert sorted(name for name in programs if f"`{name}`" not in listed) == []
+    scripts = [path.name for path in (ROOT / "scripts").iterdir() if path.is_file() and path.suffix == ""]
+    assert sorted(name for name in scripts if f"`{name}`" not in listed) == []
 
 
 def test_every_decision_record_is_listed_in_index() -> None:

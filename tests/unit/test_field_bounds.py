@@ -36,43 +36,45 @@ MODELS: dict[str, type[BaseModel]] = {
 }
 WITHIN = ("schema", "items_schema", "keys_schema", "values_schema")
 
-Checks = Mapping[str, Any]
+CoreSchema = Mapping[str, Any]
 """A pydantic core schema. See https://docs.pydantic.dev/latest/api/pydantic_core_schema/."""
 
 
-def parts(checks: Checks, path: str, known: Mapping[str, Checks]) -> Iterator[tuple[str, Checks]]:
+def walk_schema(
+    core_schema: CoreSchema, path: str, known: Mapping[str, CoreSchema]
+) -> Iterator[tuple[str, CoreSchema]]:
     """Yield the path and the core schema of every node in a model's schema."""
-    known = {**known, **{one["ref"]: one for one in checks.get("definitions", ())}}
-    if checks["type"] == "definition-ref":
-        checks = known[checks["schema_ref"]]
-    if checks["type"] == "function-wrap" and checks["function"]["function"] is field_types._validate_datetime:
+    known = {**known, **{one["ref"]: one for one in core_schema.get("definitions", ())}}
+    if core_schema["type"] == "definition-ref":
+        core_schema = known[core_schema["schema_ref"]]
+    if core_schema["type"] == "function-wrap" and core_schema["function"]["function"] is field_types._validate_datetime:
         return
-    yield path, checks
-    if checks["type"] == "model-fields":
-        for name, field in checks["fields"].items():
-            yield from parts(field["schema"], f"{path}.{name}", known)
-    for choice in checks.get("choices", ()):
-        yield from parts(choice[0] if isinstance(choice, tuple) else choice, path, known)
-    for inner in () if is_json(checks) else WITHIN:
-        schemas = checks.get(inner, [])
+    yield path, core_schema
+    if core_schema["type"] == "model-fields":
+        for name, field in core_schema["fields"].items():
+            yield from walk_schema(field["schema"], f"{path}.{name}", known)
+    for choice in core_schema.get("choices", ()):
+        yield from walk_schema(choice[0] if isinstance(choice, tuple) else choice, path, known)
+    for inner in () if is_json(core_schema) else WITHIN:
+        schemas = core_schema.get(inner, [])
         for schema in schemas if isinstance(schemas, list) else [schemas]:  # A tuple has one schema per position.
-            yield from parts(schema, path, known)
+            yield from walk_schema(schema, path, known)
 
 
-def everything() -> list[tuple[str, Checks]]:
+def list_model_nodes() -> list[tuple[str, CoreSchema]]:
     return [
-        found for name, model in MODELS.items() for found in parts(model.__pydantic_core_schema__, name, {})
+        found for name, model in MODELS.items() for found in walk_schema(model.__pydantic_core_schema__, name, {})
     ]  # fmt: skip
 
 
-def parameters() -> list[tuple[str, Checks]]:
+def parameters() -> list[tuple[str, CoreSchema]]:
     """Return the schema nodes of the gateway's path, query and header parameters."""
     return [
         part
         for module in walk_packages(routes.__path__, f"{routes.__name__}.")
         for route in getattr(getattr(import_module(module.name), "router", None), "routes", ())
         for given in get_flat_params(route.dependant)
-        for part in parts(
+        for part in walk_schema(
             TypeAdapter(Annotated[given.field_info.annotation, given.field_info]).core_schema,
             f"{route.name}({given.name})",
             {},
@@ -80,12 +82,12 @@ def parameters() -> list[tuple[str, Checks]]:
     ]
 
 
-def is_json(part: Checks) -> bool:
+def is_json(part: CoreSchema) -> bool:
     """Return whether the node is free-form JSON, which is bounded by the size limit of the whole body."""
     return part["type"] == "dict" and part["values_schema"]["type"] == "any"
 
 
-def is_bounded(part: Checks) -> bool:
+def is_bounded(part: CoreSchema) -> bool:
     match part["type"]:
         case "int":
             return {"ge", "le"} <= part.keys()
@@ -102,7 +104,7 @@ def is_bounded(part: Checks) -> bool:
 
 
 def test_schema_walk_finds_nested_fields() -> None:
-    found = everything()
+    found = list_model_nodes()
     assert {"heartbeat/1.attempts.token", "SubmitRequest.runs.priority", "demand/1.task_queues.sites"} <= {
         one for one, _ in found
     }
@@ -110,7 +112,7 @@ def test_schema_walk_finds_nested_fields() -> None:
 
 
 def test_every_message_and_api_field_is_bounded() -> None:
-    unbounded = {f"{place}: {part['type']}" for place, part in everything() if not is_bounded(part)}
+    unbounded = {f"{place}: {part['type']}" for place, part in list_model_nodes() if not is_bounded(part)}
     assert unbounded == set()
 
 
@@ -124,15 +126,15 @@ def test_every_request_parameter_is_bounded() -> None:
 
 
 def test_no_pattern_accepts_trailing_newline() -> None:
-    patterns = {part["pattern"]: place for place, part in everything() if "pattern" in part}
+    patterns = {part["pattern"]: place for place, part in list_model_nodes() if "pattern" in part}
     assert len(patterns) > 4
     for pattern, place in patterns.items():
         check = TypeAdapter(Annotated[str, Field(pattern=pattern)])
-        sample = next(text for text in ("a", "0" * 16, "0" * 32, "0" * 64, "class=a") if takes(check, text))
-        assert place == "AckAlertRequest.note" or not takes(check, f"{sample}\n"), f"{place}: {pattern}"
+        sample = next(text for text in ("a", "0" * 16, "0" * 32, "0" * 64, "class=a") if accepts(check, text))
+        assert place == "AckAlertRequest.note" or not accepts(check, f"{sample}\n"), f"{place}: {pattern}"
 
 
-def takes(check: TypeAdapter[Any], text: str) -> bool:
+def accepts(check: TypeAdapter[Any], text: str) -> bool:
     try:
         check.validate_python(text)
     except ValidationError:

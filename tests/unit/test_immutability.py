@@ -12,7 +12,7 @@ from warrener import messages, scheduling
 from warrener.db import base, rows
 from warrener.messages.base import MessageModel
 
-CHANGING = {
+MUTABLE_CLASSES = {
     "QueueTimeAssigner",
     "ChangeSet",
     "ProcessedAlerts",
@@ -37,7 +37,7 @@ def classes() -> Iterator[Any]:
 
 def test_only_listed_dataclasses_are_mutable() -> None:
     changing = {one.__name__ for one in classes() if is_dataclass(one) and not one.__dataclass_params__.frozen}
-    assert changing == CHANGING
+    assert changing == MUTABLE_CLASSES
 
 
 def test_all_messages_are_immutable() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from warrener.runtime.gc_tuning import GC_THRESHOLDS
 
-PROGRAMS = ("warrener_services.scheduler", "warrener_services.gateway", "warrener_services.job_submission")
+SERVICES = ("warrener_services.scheduler", "warrener_services.gateway", "warrener_services.job_submission")
 NEEDLESS = ("alembic", "pydantic_settings", "sqlalchemy.orm", "typer")
 
 
@@ -20,58 +20,58 @@ def printed_by(code: str) -> str:
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", SERVICES)
 def test_service_does_not_import_unneeded_packages(program: str) -> None:
-    poll = f"import sys, {program}.__main__; print([name for name in {NEEDLESS} if name in sys.modules])"
-    assert printed_by(poll) == "[]"
+    script = f"import sys, {program}.__main__; print([name for name in {NEEDLESS} if name in sys.modules])"
+    assert printed_by(script) == "[]"
 
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.startup"])
 def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
     others = ("warrener.db", "warrener_services.env_setup.builders.venv", "httpx")
-    poll = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
-    assert printed_by(poll) == "[]"
+    script = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
+    assert printed_by(script) == "[]"
 
 
 @pytest.mark.parametrize("package", ["warrener_services.cli.commands", "warrener.workflow", "warrener.db.rows"])
 def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> None:
-    poll = (
+    script = (
         f"import importlib, pkgutil, sys, {package}\n"
         f"for module in pkgutil.walk_packages({package}.__path__, '{package}.'): importlib.import_module(module.name)\n"
         "print('sqlalchemy' in sys.modules)"
     )
-    assert printed_by(poll) == "False"
+    assert printed_by(script) == "False"
 
 
 def test_gc_threshold_is_raised_before_heavy_imports() -> None:
-    poll = "import gc, sys, warrener_services; print(gc.get_threshold()[0], 'pydantic' in sys.modules)"
-    assert printed_by(poll) == f"{GC_THRESHOLDS[0]} False"
+    script = "import gc, sys, warrener_services; print(gc.get_threshold()[0], 'pydantic' in sys.modules)"
+    assert printed_by(script) == f"{GC_THRESHOLDS[0]} False"
 
 
 def test_validating_workflow_does_not_change_gc_threshold_of_users_program() -> None:
     workflow = "workflow: w\ntasks: {t: {stage: [{from: 'file:a', to: a}]}}"
-    poll = (
+    script = (
         "import gc, sys, warrener.workflow.loader as loader; gc.set_threshold(123); "
         f"loader.load_workflow({workflow!r}); "
         "print(gc.get_threshold()[0], 'warrener_services' in sys.modules)"
     )
-    assert printed_by(poll) == "123 True"
+    assert printed_by(script) == "123 True"
 
 
 def test_client_imports_only_message_modules_that_it_needs() -> None:
-    poll = (
+    script = (
         "import sys, warrener.client.sync_client; "
         "print(*(name for name in sys.modules if 'warrener.messages.' in name))"
     )
-    assert set(printed_by(poll).split()) == {
+    assert set(printed_by(script).split()) == {
         f"warrener.messages.{name}" for name in ("base", "control", "heartbeats", "usage")
     }
 
 
 @pytest.mark.parametrize("args", [["runs"], ["status", "01h8xk2m"]])
 def test_read_only_command_does_not_import_yaml_or_jinja(args: list[str], tmp_path: Path) -> None:
-    poll = "import atexit, sys; atexit.register(lambda: print('jinja2' in sys.modules, 'yaml' in sys.modules))"
-    command = [sys.executable, "-c", f"{poll}\nfrom warrener_services.cli.__main__ import main; main()", *args]
+    script = "import atexit, sys; atexit.register(lambda: print('jinja2' in sys.modules, 'yaml' in sys.modules))"
+    command = [sys.executable, "-c", f"{script}\nfrom warrener_services.cli.__main__ import main; main()", *args]
     environment = {**os.environ, "WARRENER_STATE": str(tmp_path)}
     loaded = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert "cannot reach the gateway" in loaded.stderr

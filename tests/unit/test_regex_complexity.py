@@ -31,7 +31,7 @@ END = "\n!"
 """A suffix that most patterns fail to match, which forces them to backtrack."""
 SHORT, LONG = 2_500, 10_000
 SEARCHES = ("search", "match", "sub", "findall", "finditer", "split")
-OF_RE = {f"re.{way}" for way in (*SEARCHES, "fullmatch")}
+OF_RE = {f"re.{method}" for method in (*SEARCHES, "fullmatch")}
 
 
 @dataclass(frozen=True)
@@ -40,14 +40,16 @@ class PatternUse:
 
     place: str
     pattern: re.Pattern[Any]
-    way: str
+    method: str
 
     def scan(self, text: str) -> None:
         """Apply the pattern to `text` once."""
-        poll: Callable[..., Any] = getattr(self.pattern, self.way)
+        function: Callable[..., Any] = getattr(self.pattern, self.method)
         there, nothing = (text.encode(), b"") if isinstance(self.pattern.pattern, bytes) else (text, "")
         for _ in (
-            poll(there) if self.way == "finditer" else [poll(nothing, there) if self.way == "sub" else poll(there)]
+            function(there)
+            if self.method == "finditer"
+            else [function(nothing, there) if self.method == "sub" else function(there)]
         ):
             pass
 
@@ -67,8 +69,12 @@ def uses_in(module: ModuleType) -> Iterator[PatternUse]:
     called = {(ast.unparse(node.value), node.attr) for node in searches}
     for name, value in vars(module).items():
         for pattern in patterns_in(value):
-            own = [way for way in SEARCHES if (name, way) in called] if isinstance(value, re.Pattern) else ["search"]
-            yield from (PatternUse(f"{module.__name__}.{name}", pattern, way) for way in own or ["fullmatch"])
+            own = (
+                [method for method in SEARCHES if (name, method) in called]
+                if isinstance(value, re.Pattern)
+                else ["search"]
+            )
+            yield from (PatternUse(f"{module.__name__}.{name}", pattern, method) for method in own or ["fullmatch"])
     for node in nodes:
         if isinstance(node, ast.Call):
             yield from uses_by(node, module)
@@ -94,7 +100,7 @@ def uses_by(call: ast.Call, module: ModuleType) -> Iterator[PatternUse]:
             yield PatternUse(place, re.compile(value), "search")
 
 
-USES = list({(use.pattern, use.way): use for module in modules() for use in uses_in(module)}.values())
+USES = list({(use.pattern, use.method): use for module in modules() for use in uses_in(module)}.values())
 
 
 def test_patterns_in_code_are_discovered() -> None:
@@ -109,7 +115,7 @@ def test_patterns_in_code_are_discovered() -> None:
     assert len(USES) > 40
 
 
-@pytest.mark.parametrize("use", USES, ids=lambda use: f"{use.place}-{use.way}")
+@pytest.mark.parametrize("use", USES, ids=lambda use: f"{use.place}-{use.method}")
 def test_four_times_the_input_takes_at_most_six_times_as_long(use: PatternUse) -> None:
     assert not [piece for piece in PIECES if grows(use, piece)]
 

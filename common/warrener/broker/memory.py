@@ -318,7 +318,7 @@ class MemoryBroker(AsyncCloseable):
         if on_queue_lost is not None:
             for name in missing:
                 on_queue_lost(name)
-        subscription = MemorySubscription(self.node, declared, prefetch=prefetch, closed=self._remove_subscription)
+        subscription = MemorySubscription(self.node, declared, prefetch=prefetch, on_closed=self._remove_subscription)
         self._subscriptions[subscription] = None
         return subscription
 
@@ -365,11 +365,11 @@ class MemorySubscription:
         queues: Sequence[MemoryQueue],
         *,
         prefetch: int,
-        closed: Callable[[MemorySubscription], object],
+        on_closed: Callable[[MemorySubscription], object],
     ) -> None:
-        """Start consuming from the queues. The `closed` callback is called when the subscription closes."""
+        """Start consuming from the queues. The `on_closed` callback is called when the subscription closes."""
         self._node = node
-        self._on_closed = closed
+        self._on_closed = on_closed
         self._queues = queues
         self._prefetch = prefetch
         self._nonempty_queues: dict[MemoryQueue, None] = {queue: None for queue in queues if len(queue)}

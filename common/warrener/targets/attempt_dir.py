@@ -152,7 +152,7 @@ def create_attempt_dir(
     directory: Path,
     job: Job,
     metadata: str,
-    groups: Sequence[Path] = (),
+    cgroup_dirs: Sequence[Path] = (),
     *,
     stop_poll_interval_s: float | None = None,
     event_file: Path | None = None,
@@ -167,7 +167,7 @@ def create_attempt_dir(
         directory: The attempt directory.
         job: The job to run.
         metadata: The metadata to store with the job.
-        groups: The cgroups that enforce the job's resource limits. Without them, limits apply to each process
+        cgroup_dirs: The cgroups that enforce the job's resource limits. Without them, limits apply to each process
             separately.
         stop_poll_interval_s: How often the runner checks for a stop request. `None` means that it is sent a signal
             instead.
@@ -182,7 +182,7 @@ def create_attempt_dir(
         FencedError: If another worker has become the active one.
     """
     output = get_output_path(directory)
-    spec_bytes = _encode_spec(prepare_checkpoint(job), output, groups) + encode_records(
+    spec_bytes = _encode_spec(prepare_checkpoint(job), output, cgroup_dirs) + encode_records(
         [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"metadata={metadata}"]
     )
     if directory.exists():

@@ -55,7 +55,7 @@ def plan_rescue(
         expanded = WorkflowDefinition.parse(
             add_all_generated_tasks(definition.definition, outputs), add_converters=False
         )
-        done = get_reusable_outputs(build_plan(expanded), rescue, has_added=True)
+        done = get_reusable_outputs(build_plan(expanded), rescue, includes_generated=True)
         extended = WorkflowDefinition.parse(add_all_generated_tasks(definition.definition, done), add_converters=False)
         return RescuePlan(extended, build_plan(extended), done)
     except InvalidWorkflowError:
@@ -125,11 +125,13 @@ def _expand_rerun_set(plan: RunPlan, roots: Iterable[int], started: Collection[s
     return find_downstream(roots, get_affected)
 
 
-def get_reusable_outputs(plan: RunPlan, rescue: Mapping[str, Json], *, has_added: bool = False) -> dict[str, Json]:
+def get_reusable_outputs(
+    plan: RunPlan, rescue: Mapping[str, Json], *, includes_generated: bool = False
+) -> dict[str, Json]:
     """Return the outputs of the tasks that the rescue file lists as completed and that are unchanged.
 
-    `has_added` says whether the plan already includes their generated tasks. If it does not, every task that generates
-    tasks runs again.
+    `includes_generated` says whether the plan already includes their generated tasks. If it does not, every task that
+    generates tasks runs again.
 
     Raises:
         InvalidWorkflowError: If the file is not a valid rescue file, or belongs to another workflow.
@@ -155,7 +157,7 @@ def get_reusable_outputs(plan: RunPlan, rescue: Mapping[str, Json], *, has_added
         raise InvalidWorkflowError(problems)
     current_digests = compute_task_digests(plan)
     unchanged = {name for name, entry in tasks.items() if entry["digest"] == current_digests.get(name)}
-    unchanged -= {task.name for task in plan.tasks if task.policy.generates_tasks and not has_added}
+    unchanged -= {task.name for task in plan.tasks if task.policy.generates_tasks and not includes_generated}
     unchanged -= {
         task.name
         for task in plan.tasks

@@ -95,7 +95,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
         channels = [_RecordingCommandRunner(self.slurm.env) for _ in range(sites)]
         await asyncio.to_thread(self.slurm.controller.freeze)
         trials = asyncio.gather(*map(self._run_trial, channels))
-        await wait_until(lambda: all(channel.calls for channel in channels), timeout_s=_END_TIMEOUT_S)
+        await wait_until(lambda: all(connection.calls for connection in channels), timeout_s=_END_TIMEOUT_S)
         await asyncio.sleep(length_s)
         self.slurm.controller.thaw()
         ended = await trials
@@ -110,20 +110,20 @@ class _ControllerFreezeCampaign(TrialRecorder):
         await asyncio.sleep(0.5)
         return (await asyncio.to_thread(self.slurm.run, "squeue", "-h", "-o", "%i")).split()
 
-    async def _run_trial(self, channel: _RecordingCommandRunner) -> tuple[BatchTarget, JobHandle] | None:
+    async def _run_trial(self, connection: _RecordingCommandRunner) -> tuple[BatchTarget, JobHandle] | None:
         """Submit one job from a new site, and wait for it to finish."""
         run = RunId(f"{self.rng.getrandbits(64):016x}")
         site = BatchSite(self.slurm.directory / "sites" / run, self.history.path, self.slurm.env, run, (0.0,))
         site.directory.mkdir(parents=True)
         target, number = (
-            BatchTarget(site.directory / "attempts", SlurmBatchSystem(), channel, self.timeouts),
+            BatchTarget(site.directory / "attempts", SlurmBatchSystem(), connection, self.timeouts),
             self.begin_trial("freeze", run),
         )
         try:
             async with asyncio.timeout(_END_TIMEOUT_S):
                 started = await start_attempt(target, site, 0)
                 if number % _COPY_EVERY == 0:
-                    await LocalCommandRunner(site.env).run(channel.calls[-1])
+                    await LocalCommandRunner(site.env).run(connection.calls[-1])
                     self.count("copies_by_hand")
                 end = await wait_and_record_end(target, site, started)
         except TimeoutError:
@@ -135,8 +135,8 @@ class _ControllerFreezeCampaign(TrialRecorder):
         happened = {
             "frozen_submissions": True,
             "frozen_with_default_waits": self.timeouts == DEFAULT_BATCH_TIMEOUTS,
-            "frozen_in_doubt": isinstance(channel.answers[0], SubmitUnconfirmed),
-            "frozen_and_repeated": len(channel.calls) > 1,
+            "frozen_in_doubt": isinstance(connection.answers[0], SubmitUnconfirmed),
+            "frozen_and_repeated": len(connection.calls) > 1,
         }
         self.count(*(name for name, has in happened.items() if has))
         self.end_trial("freeze", run, number)
@@ -207,11 +207,11 @@ class _SubmissionFaultCampaign(FailoverCampaign):
 
     async def _cut(self, active_worker: int) -> None:
         """Reset the SSH connection, either immediately or after dropping responses for a moment."""
-        channel = self.group.proxies[active_worker]
-        channel.cut("back")
+        connection = self.group.proxies[active_worker]
+        connection.cut("back")
         await asyncio.sleep(self.rng.choice((0.0, self.rng.uniform(0, 2))))
-        channel.reset()
-        channel.heal()
+        connection.reset()
+        connection.heal()
 
 
 def _list_open_attempts(site_dir: Path, run: str) -> list[Path]:
@@ -226,8 +226,8 @@ async def _run_failover_faults(directory: Path, history: HistoryLog, rng: Random
         await asyncio.gather(*map(faults_campaign.wait_for_standby, range(sites)))
         await asyncio.gather(*(faults_campaign.run_at_site(site, faults) for site in range(sites)))
         await faults_campaign.audit(worker_group.fleet, _END_TIMEOUT_S)
-    for sentence in find_repeated_tasks(history.path):
-        faults_campaign.record_violation(sentence, "doubled")
+    for message in find_repeated_tasks(history.path):
+        faults_campaign.record_violation(message, "doubled")
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:
@@ -239,8 +239,8 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
     cuts, begun = math.ceil((options.trials or (13 if options.short else 1300)) / 13), time.monotonic()
     rngs, as_usual = [Random(f"doubles {options.seed} {n}") for n in range(3)], math.ceil(cuts / 5)
     # With more concurrent jobs, a small host cannot launch them within the message timeout, and Slurm holds them.
-    hasty = SlurmServer(directory / "quick", cpus=12, extra_config={"MessageTimeout": 2, "MinJobAge": 2})
-    quick = _ControllerFreezeCampaign(hasty, rngs[0], _FAST_TIMEOUTS, (3.0, 5.0, 2.0, 4.0, 1.0), history=history)
+    fast_slurm = SlurmServer(directory / "quick", cpus=12, extra_config={"MessageTimeout": 2, "MinJobAge": 2})
+    quick = _ControllerFreezeCampaign(fast_slurm, rngs[0], _FAST_TIMEOUTS, (3.0, 5.0, 2.0, 4.0, 1.0), history=history)
     usual = _ControllerFreezeCampaign(
         SlurmServer(directory / "usual", cpus=64), rngs[1], DEFAULT_BATCH_TIMEOUTS, (25.0,), history=history
     )

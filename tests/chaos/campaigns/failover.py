@@ -240,10 +240,10 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
     async with FailoverGroup(directory) as worker_group:
         campaign = FailoverCampaign(history=history, group=worker_group, rng=Random(options.seed))
         await campaign.run_trials(options.trials or (5 if options.short else 200), _END_TIMEOUT_S)
-        for sentence in find_repeated_tasks(history.path):
-            campaign.record_violation(sentence, "doubled")
+        for message in find_repeated_tasks(history.path):
+            campaign.record_violation(message, "doubled")
     history.append("ended", faults=campaign.trial_count, seconds=round(time.monotonic() - begun, 1))
-    verdict = check_history(history.path)
-    if not verdict.failures:
+    report = check_history(history.path)
+    if not report.failures:
         shutil.rmtree(worker_group.remote_dir, ignore_errors=True)
-    return verdict
+    return report

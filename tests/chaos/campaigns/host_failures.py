@@ -42,16 +42,16 @@ async def inject_host_failures(campaign: Campaign) -> None:
     while left > 0:
         victims = await _choose_victims(campaign, min(left, max(1, len(campaign.installation.worker_hosts) // 2)))
         left -= len(victims)
-        losses = [
+        failures = [
             _HostFailure(
                 host, ("power", "cable")[(campaign.trial_count + number) % 2], await _list_attempts_on(campaign, host)
             )
             for number, host in enumerate(victims)
         ]
-        await asyncio.gather(*(_fail_host(campaign, loss) for loss in losses))
-        await _wait_for_requeues(campaign, losses)
-        await _record_results(campaign, losses)
-        await asyncio.gather(*(_restore_host(campaign, loss) for loss in losses))
+        await asyncio.gather(*(_fail_host(campaign, failure) for failure in failures))
+        await _wait_for_requeues(campaign, failures)
+        await _record_results(campaign, failures)
+        await asyncio.gather(*(_restore_host(campaign, failure) for failure in failures))
         if left > 0:
             await _wait_for_requeued_work(campaign)
 
@@ -104,21 +104,21 @@ async def _list_attempts_on(campaign: Campaign, host: VirtualHost) -> list[tuple
     return [(row["run"], row["name"], row["attempt"]) for row in rows or []]
 
 
-async def _fail_host(campaign: Campaign, loss: _HostFailure) -> None:
-    loss.trial = campaign.begin_trial(loss.fault, loss.host.name, held=len(loss.held))
-    loss.at_s = now_s()
-    if loss.fault == "power":
-        await asyncio.to_thread(campaign.installation.power_off, loss.host)
+async def _fail_host(campaign: Campaign, failure: _HostFailure) -> None:
+    failure.trial = campaign.begin_trial(failure.fault, failure.host.name, held=len(failure.held))
+    failure.at_s = now_s()
+    if failure.fault == "power":
+        await asyncio.to_thread(campaign.installation.power_off, failure.host)
     else:
-        await asyncio.to_thread(loss.host.unplug)
+        await asyncio.to_thread(failure.host.unplug)
 
 
-async def _wait_for_requeues(campaign: Campaign, losses: Sequence[_HostFailure]) -> None:
+async def _wait_for_requeues(campaign: Campaign, failures: Sequence[_HostFailure]) -> None:
     """Poll until every attempt that the failed hosts held has restarted elsewhere, or until the timeout."""
     ends_s = now_s() + MAX_REQUEUE_S + 10
 
     def open_ones() -> bool:
-        return any(len(loss.requeued_s) < len(loss.held) for loss in losses)
+        return any(len(failure.requeued_s) < len(failure.held) for failure in failures)
 
     while open_ones() and now_s() < ends_s:
         rows = (
@@ -126,51 +126,53 @@ async def _wait_for_requeues(campaign: Campaign, losses: Sequence[_HostFailure])
         )
         states = {(row["run"], row["name"], row["attempt"]): row["state"] for row in rows}
         campaign.history.poll()
-        for loss in losses:
-            _update_failure(campaign, loss, states)
+        for failure in failures:
+            _update_failure(campaign, failure, states)
         await asyncio.sleep(0.2)
 
 
-def _update_failure(campaign: Campaign, loss: _HostFailure, states: dict[tuple[str, str, int], str]) -> None:
+def _update_failure(campaign: Campaign, failure: _HostFailure, states: dict[tuple[str, str, int], str]) -> None:
     # Ignore attempts that finished just as the host failed.
-    loss.held = [one for one in loss.held if states.get(one) != "succeeded"]
-    if loss.detected_s is None and any(states.get(one, "gone") in ("unreachable", "gone") for one in loss.held):
-        loss.detected_s = now_s() - loss.at_s
-    held = {(run, task): attempt for run, task, attempt in loss.held}
-    for line in campaign.history.list_starts_since(loss.at_s):
+    failure.held = [one for one in failure.held if states.get(one) != "succeeded"]
+    if failure.detected_s is None and any(states.get(one, "gone") in ("unreachable", "gone") for one in failure.held):
+        failure.detected_s = now_s() - failure.at_s
+    held = {(run, task): attempt for run, task, attempt in failure.held}
+    for line in campaign.history.list_starts_since(failure.at_s):
         task = line["run"], line["task"]
-        if task in held and task not in loss.requeued_s and line["host"] != loss.host.name:
-            loss.requeued_s[task] = line["at"] - loss.at_s
+        if task in held and task not in failure.requeued_s and line["host"] != failure.host.name:
+            failure.requeued_s[task] = line["at"] - failure.at_s
 
 
-async def _record_results(campaign: Campaign, losses: Sequence[_HostFailure]) -> None:
-    for loss in losses:
+async def _record_results(campaign: Campaign, failures: Sequence[_HostFailure]) -> None:
+    for failure in failures:
         limit = MAX_DETECTION_S if campaign.options.serf else None
-        if loss.held:  # The failure is detected through the states of the held attempts.
-            campaign.record_metric(f"{loss.fault}: detected, s", loss.detected_s, target=loss.host.name, limit=limit)
-        for run, task, _ in loss.held:
-            took_s = loss.requeued_s.get((run, task))
-            campaign.record_metric(f"{loss.fault}: requeued, s", took_s, target=f"{run}/{task}", limit=MAX_REQUEUE_S)
-        mailed_s = campaign.get_mail_delay_s(loss.host.name, loss.at_s)
-        if campaign.history.mails and not _was_flapping(campaign, loss):
+        if failure.held:  # The failure is detected through the states of the held attempts.
             campaign.record_metric(
-                f"{loss.fault}: email sent, s", mailed_s, target=loss.host.name, limit=MAX_MAIL_DELAY_S
+                f"{failure.fault}: detected, s", failure.detected_s, target=failure.host.name, limit=limit
             )
-        for process in await asyncio.to_thread(_list_surviving_processes, campaign, loss):
-            campaign.record_violation(f"{loss.host.name} still runs a requeued task: {process}", "stuck")
-        campaign.end_trial(loss.fault, loss.host.name, loss.trial)
+        for run, task, _ in failure.held:
+            took_s = failure.requeued_s.get((run, task))
+            campaign.record_metric(f"{failure.fault}: requeued, s", took_s, target=f"{run}/{task}", limit=MAX_REQUEUE_S)
+        mailed_s = campaign.get_mail_delay_s(failure.host.name, failure.at_s)
+        if campaign.history.mails and not _was_flapping(campaign, failure):
+            campaign.record_metric(
+                f"{failure.fault}: email sent, s", mailed_s, target=failure.host.name, limit=MAX_MAIL_DELAY_S
+            )
+        for process in await asyncio.to_thread(_list_surviving_processes, campaign, failure):
+            campaign.record_violation(f"{failure.host.name} still runs a requeued task: {process}", "stuck")
+        campaign.end_trial(failure.fault, failure.host.name, failure.trial)
 
 
-def _was_flapping(campaign: Campaign, loss: _HostFailure) -> bool:
+def _was_flapping(campaign: Campaign, failure: _HostFailure) -> bool:
     """Return whether the host was recently reported as flapping, in which case its failures cause no email."""
-    mailed_s = campaign.get_mail_delay_s(f"flapping: {loss.host.name}", loss.at_s - _STABLE_AFTER_S)
+    mailed_s = campaign.get_mail_delay_s(f"flapping: {failure.host.name}", failure.at_s - _STABLE_AFTER_S)
     return mailed_s is not None and mailed_s < _STABLE_AFTER_S
 
 
-def _list_surviving_processes(campaign: Campaign, loss: _HostFailure) -> list[str]:
+def _list_surviving_processes(campaign: Campaign, failure: _HostFailure) -> list[str]:
     """Return the processes of requeued attempts that are still running on the failed host."""
-    runs = [run for run, task in loss.requeued_s]
-    on_host = {str(pid) for pid in loss.host.pids()}
+    runs = [run for run, task in failure.requeued_s]
+    on_host = {str(pid) for pid in failure.host.pids()}
     return (
         [line for line in campaign.installation.list_job_processes(runs) if line.partition(" ")[0] in on_host]
         if runs
@@ -178,16 +180,16 @@ def _list_surviving_processes(campaign: Campaign, loss: _HostFailure) -> list[st
     )
 
 
-async def _restore_host(campaign: Campaign, loss: _HostFailure) -> None:
+async def _restore_host(campaign: Campaign, failure: _HostFailure) -> None:
     back_s = now_s()
-    if loss.fault == "power":
-        await asyncio.to_thread(campaign.installation.power_on, loss.host)
+    if failure.fault == "power":
+        await asyncio.to_thread(campaign.installation.power_on, failure.host)
     else:
-        await asyncio.to_thread(loss.host.heal)
+        await asyncio.to_thread(failure.host.heal)
     # Pin a job to the host. Other work avoids a host with a recent failure while other hosts have capacity.
-    await campaign.traffic.submit(campaign.load.make_pinned(loss.host.name))
-    took_s = await campaign.wait_for_start(lambda line: line["host"] == loss.host.name, back_s, within_s=60)
-    campaign.record_metric(f"{loss.fault}: recovered, s", took_s, target=loss.host.name)
+    await campaign.traffic.submit(campaign.load.make_pinned(failure.host.name))
+    took_s = await campaign.wait_for_start(lambda line: line["host"] == failure.host.name, back_s, within_s=60)
+    campaign.record_metric(f"{failure.fault}: recovered, s", took_s, target=failure.host.name)
 
 
 # ── freezes ──────────────────────────────────────────────────────────────────────────────────────────────────────

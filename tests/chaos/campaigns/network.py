@@ -37,7 +37,7 @@ async def _partition_hosts(
     campaign: Campaign, hosts: list[VirtualHost], names: list[str], downtime_s: float, *, noticed: bool
 ) -> None:
     installation, servers = campaign.installation, campaign.installation.servers
-    proofs = {name: await _make_recovery_check(campaign, name) for name in names}
+    recovery_checks = {name: await _make_recovery_check(campaign, name) for name in names}
     logs = {name: _get_size(installation.directory / f"{name}.log") for name in names}
     trials = {name: campaign.begin_trial("partition", name) for name in names}
     cut_s = now_s()
@@ -54,7 +54,9 @@ async def _partition_hosts(
     for host in hosts:
         await asyncio.to_thread(host.heal)
     healed_s = now_s()
-    took = await asyncio.gather(*(campaign.wait_for_start(proofs[name], healed_s, within_s=40) for name in names))
+    took = await asyncio.gather(
+        *(campaign.wait_for_start(recovery_checks[name], healed_s, within_s=40) for name in names)
+    )
     for name, took_s in zip(names, took, strict=True):
         if noticed:
             campaign.record_metric("partition detected, s", seen.get(name), target=name, limit=MAX_DETECTION_S)

@@ -133,10 +133,10 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
     history = HistoryLog(directory / "history.jsonl")
     history.append("campaign", name="sites", seed=options.seed)
     with VirtualNetwork():
-        async with run_server(slurm), worker_group, asyncio.TaskGroup() as beside:
+        async with run_server(slurm), worker_group, asyncio.TaskGroup() as tasks:
             campaign = _RemoteSiteCampaign(history=history, group=worker_group, rng=Random(options.seed), slurm=slurm)
-            tending = beside.create_task(campaign.repair_forever())
+            repairing = tasks.create_task(campaign.repair_forever())
             await campaign.run_trials(options.trials or (8 if options.short else 200), _END_TIMEOUT_S)
-            tending.cancel()
+            repairing.cancel()
     history.append("ended", faults=campaign.trial_count, seconds=round(time.monotonic() - begun, 1))
     return check_history(history.path)

@@ -151,8 +151,8 @@ async def inject_database_faults(campaign: Campaign) -> None:
         back_s = now_s()
         took_s = await campaign.wait_for_new_work(back_s)
         campaign.record_metric(f"{name}: recovered, s", took_s, target="database")
-        for sentence in await campaign.inspector.find_inconsistencies():
-            campaign.record_violation(f"after {name}: {sentence}")
+        for message in await campaign.inspector.find_inconsistencies():
+            campaign.record_violation(f"after {name}: {message}")
         campaign.end_trial(name, "database", trial)
 
 

@@ -177,7 +177,10 @@ class _SlurmCampaign(TrialRecorder):
                 await self._run_final_instance(site)
             await asyncio.gather(*operators)
             await self._check_attempts(
-                site, cancels, cancelled_manually=cancelled_manually, forgetful=self.controller_kills > controller_kills
+                site,
+                cancels,
+                cancelled_manually=cancelled_manually,
+                controller_was_killed=self.controller_kills > controller_kills,
             )
         except TimeoutError:
             self.record_violation(f"{run}: not finished after {_END_TIMEOUT_S:g} s", "stuck")
@@ -227,13 +230,15 @@ class _SlurmCampaign(TrialRecorder):
             )
 
     async def _check_attempts(
-        self, site: BatchSite, cancels: frozenset[int], *, cancelled_manually: bool, forgetful: bool
+        self, site: BatchSite, cancels: frozenset[int], *, cancelled_manually: bool, controller_was_killed: bool
     ) -> None:
         lines = [line for line in read_entries(self.history.path) if line.get("run") == site.run]
         for n in range(len(site.lengths_s)):
             starts = sum(line["what"] == "start" and line["task"] == str(n) for line in lines)
             ends = [line["said"] for line in lines if line["what"] == "told" and line["task"] == n]
-            if why := _find_attempt_problem(n, starts, ends, may_end=n in cancels or cancelled_manually or forgetful):
+            if why := _find_attempt_problem(
+                n, starts, ends, may_end=n in cancels or cancelled_manually or controller_was_killed
+            ):
                 self.record_violation(f"{site.run}, attempt {n}: {why}")
         # Ignore hidden files. An instance that was killed while writing them leaves them behind, and they are removed
         # after an hour.

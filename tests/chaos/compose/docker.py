@@ -108,22 +108,23 @@ class DockerCompose:
 
     def wait_until_healthy(self, within_s: float, report: Callable[[str], None]) -> None:
         """Wait until every service has a healthy container. On timeout, raise `StackError` with the unhealthy ones."""
-        wanted, give_up = set(self.list_services()), time.monotonic() + within_s
-        while unwell := self._list_unhealthy(wanted):
-            if time.monotonic() > give_up:
-                first = min(unwell).split(" ")[0]
+        wanted, deadline_s = set(self.list_services()), time.monotonic() + within_s
+        while unhealthy := self._list_unhealthy(wanted):
+            if time.monotonic() > deadline_s:
+                first = min(unhealthy).split(" ")[0]
                 raise StackError(
-                    f"not healthy after {within_s:.0f} s: {', '.join(sorted(unwell))}; see `scripts/stack logs {first}`"
+                    f"not healthy after {within_s:.0f} s: {', '.join(sorted(unhealthy))}; "
+                    f"see `scripts/stack logs {first}`"
                 )
-            report(f"waiting for {len(unwell)} of {len(wanted)}: {', '.join(sorted(unwell))}")
+            report(f"waiting for {len(unhealthy)} of {len(wanted)}: {', '.join(sorted(unhealthy))}")
             time.sleep(1.0)
 
     def _list_unhealthy(self, wanted: set[str]) -> list[str]:
-        there = self.list_containers()
-        missing = [f"{name} (no container)" for name in wanted - there.keys()]
+        containers = self.list_containers()
+        missing = [f"{name} (no container)" for name in wanted - containers.keys()]
         return missing + [
             f"{name} ({one.health or one.state})"
-            for name, one in there.items()
+            for name, one in containers.items()
             if name in wanted and not one.is_healthy
         ]
 

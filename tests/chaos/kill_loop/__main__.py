@@ -17,11 +17,11 @@ def main() -> int:
     install_cleanup_signal_handlers()
     directory = Path(tempfile.mkdtemp(prefix="warrener-storm-"))
     directory.chmod(0o755)
-    verdict = asyncio.run(
+    report = asyncio.run(
         run_kill_loop(options.on, directory, kills=options.kills, seed=options.seed, rate=options.rate)
     )
     print(f"seed {options.seed}; history and logs in {directory}", file=sys.stderr)
-    return verdict.print_report(directory / "history.jsonl")
+    return report.print_report(directory / "history.jsonl")
 
 
 def _parse_options() -> argparse.Namespace:

@@ -52,7 +52,7 @@ class KillLoop(TrialRecorder):
     installation: KillableInstallation
     traffic: TrafficDriver
     rng: Random
-    calm_s: tuple[float, float] = (0.1, 1.5)
+    pause_s: tuple[float, float] = (0.1, 1.5)
     """The range of pauses between the start of new work and the next kill."""
     downtime_s: tuple[float, float] = (0.0, 1.0)
     """The range of times for which a killed service stays down."""
@@ -65,7 +65,7 @@ class KillLoop(TrialRecorder):
             )
         probes = LoadGenerator(self.history.path, self.rng, name="probe")
         for _ in range(kills):
-            await asyncio.sleep(self.rng.uniform(*self.calm_s))
+            await asyncio.sleep(self.rng.uniform(*self.pause_s))
             name = self.rng.choice(self.installation.targets)
             trial = self.begin_trial("kill", name)
             took_s = await self._kill_and_restart(name, probes)

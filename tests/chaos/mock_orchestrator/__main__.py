@@ -35,13 +35,13 @@ def main() -> int:
     install_cleanup_signal_handlers()
     if options.shape == "datasets":
         return asyncio.run(_run_datasets(options))
-    verdict = asyncio.run(_run(options))
-    for sentence in verdict.messages[:50]:
-        print(sentence, file=sys.stderr)
-    sums = {"accepted": verdict.runs, **{end: verdict.ends[end] for end in FINAL_STATES}}
-    faults = {kind: len(verdict.violations[kind]) for kind in ("lost", "doubled")}
-    print(json.dumps({**sums, **faults, "seconds": round(verdict.seconds, 2)}))
-    return 1 if verdict.failures or verdict.runs != options.runs else 0
+    report = asyncio.run(_run(options))
+    for message in report.messages[:50]:
+        print(message, file=sys.stderr)
+    sums = {"accepted": report.runs, **{end: report.final_states[end] for end in FINAL_STATES}}
+    faults = {kind: len(report.violations[kind]) for kind in ("lost", "doubled")}
+    print(json.dumps({**sums, **faults, "seconds": round(report.seconds, 2)}))
+    return 1 if report.failures or report.runs != options.runs else 0
 
 
 async def _run(options: argparse.Namespace) -> CampaignReport:
@@ -73,11 +73,11 @@ async def _run_datasets(options: argparse.Namespace) -> int:
             AsyncClient(None if options.on == "settings" else settings.listen_url) as client,
         ):
             data = DataCampaign(broker, client, Random(options.seed), shares)
-            sums, complaints = await data.run(options.runs, rate=options.rate, timeout_s=options.timeout)
-    for sentence in complaints[:50]:
-        print(sentence, file=sys.stderr)
+            sums, violations = await data.run(options.runs, rate=options.rate, timeout_s=options.timeout)
+    for message in violations[:50]:
+        print(message, file=sys.stderr)
     print(json.dumps(sums))
-    return 1 if complaints else 0
+    return 1 if violations else 0
 
 
 def _generate_load(options: argparse.Namespace, history: Path | None) -> list[LoadRequest]:

@@ -19,11 +19,11 @@ async def write(store: Store, changes: ChangeSet) -> None:
 async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store) -> None:
     ended = {"state": RunState.FAILED, "finished_at": NOW, "origin": ""}
     waiting, reopening = make_run_row("a", origin="", waits_for="origin"), make_run_row("b", **ended, paused_at=NOW)
-    granted, over = make_run_row("c", **ended), make_run_row("d", **ended)
+    granted, finished = make_run_row("c", **ended), make_run_row("d", **ended)
     await write(
         store,
         ChangeSet(
-            runs=RunChanges(new=[waiting, reopening, granted, over]),
+            runs=RunChanges(new=[waiting, reopening, granted, finished]),
             commands=CommandChanges(new=[NewRunCommand(granted.id, "admit", NOW)]),
         ),
     )
@@ -59,8 +59,8 @@ async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
     for is_deferred in (True, False):
         await write(store, ChangeSet(commands=CommandChanges(deferred=[(command.id, is_deferred)])))
         assert len(await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))) == (not is_deferred)
-        (stored,), interventions = await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "abc"))
-        assert (stored.deferred, interventions) == (is_deferred, [refused])
+        (stored,), audit_entries = await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "abc"))
+        assert (stored.deferred, audit_entries) == (is_deferred, [refused])
     assert await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "xyz")) == ([], [])
 
 

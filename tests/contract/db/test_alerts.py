@@ -24,7 +24,7 @@ LATER = NOW + timedelta(minutes=5)
 _rng = Random(1)
 
 
-async def raised(store: Store, *alerts: Alert, at: datetime = NOW) -> list[int]:
+async def write_alerts(store: Store, *alerts: Alert, at: datetime = NOW) -> list[int]:
     await store.apply(lambda tx: (None, ChangeSet(alerts=[(alert, at) for alert in alerts])))
     return [row.id for row in await store.read(lambda tx: tx.alerts.list_unprocessed(100))]
 
@@ -38,7 +38,7 @@ def make_notification(**more: Any) -> NotificationRow:
 
 
 async def test_alert_written_in_change_set_round_trips(store: Store) -> None:
-    await raised(store, FAILED, BACK)
+    await write_alerts(store, FAILED, BACK)
 
     first, second = await store.read(lambda tx: tx.alerts.list_unprocessed(100))
     assert (first.alert, first.at, first.incident) == (FAILED, NOW, FAILED.incident)
@@ -55,7 +55,7 @@ async def test_alert_message_is_received_once(store: Store) -> None:
 
 
 async def test_processed_alerts_form_incidents_that_repeat_and_resolve(store: Store) -> None:
-    first, second, third = await raised(store, FAILED, FAILED, BACK)
+    first, second, third = await write_alerts(store, FAILED, FAILED, BACK)
     done = ProcessedAlerts([first], [second, third], {first: 2}, [(first, LATER, "host-1 is back")])
     await store.transact(lambda tx: tx.alerts.save_processed(done, NOW))
 
@@ -66,17 +66,17 @@ async def test_processed_alerts_form_incidents_that_repeat_and_resolve(store: St
 
 
 async def test_unprocessed_alerts_remain_listed(store: Store) -> None:
-    first, second = await raised(store, FAILED, FAILED)
+    first, second = await write_alerts(store, FAILED, FAILED)
     await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(dropped=[first]), NOW))
     assert await store.read(lambda tx: tx.alerts.list_unprocessed_ids(9)) == [second]
-    (third,) = [n for n in await raised(store, BACK) if n != second]
+    (third,) = [n for n in await write_alerts(store, BACK) if n != second]
     for only in (second, third):
         assert [row.id for row in await store.read(lambda tx, only=only: tx.alerts.list_unprocessed(9, only))] == [only]
     assert await store.read(lambda tx: tx.alerts.get_latest([])) == {}
 
 
 async def test_unknown_severity_falls_back_to_default_of_kind(store: Store) -> None:
-    await raised(store, replace(FAILED, severity=Severity.INFO))
+    await write_alerts(store, replace(FAILED, severity=Severity.INFO))
     (row,) = await store.read(lambda tx: tx.alerts.list_unprocessed(9))
     assert row.alert.severity is Severity.INFO
     await store.transact(lambda tx: tx.alerts._connection.exec_driver_sql("UPDATE alerts SET severity = 'dire'"))
@@ -85,7 +85,7 @@ async def test_unknown_severity_falls_back_to_default_of_kind(store: Store) -> N
 
 
 async def test_unresolved_incidents_are_paginated(store: Store) -> None:
-    ids = await raised(store, *(replace(FAILED, subject=f"host-{n}") for n in range(3)))
+    ids = await write_alerts(store, *(replace(FAILED, subject=f"host-{n}") for n in range(3)))
 
     async def page(after: int = 0) -> list[int]:
         return [row.id for row in await store.read(lambda tx: tx.alerts.list_unresolved(FAILED.kind, 2, after))]
@@ -94,7 +94,7 @@ async def test_unresolved_incidents_are_paginated(store: Store) -> None:
 
 
 async def test_alert_cannot_be_processed_twice(store: Store) -> None:
-    ids = await raised(store, FAILED, replace(FAILED, subject="host-2"))
+    ids = await write_alerts(store, FAILED, replace(FAILED, subject="host-2"))
     await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(opened=ids[:1]), NOW))
 
     with pytest.raises(FencedError):
@@ -103,7 +103,7 @@ async def test_alert_cannot_be_processed_twice(store: Store) -> None:
 
 
 async def test_unreadable_alert_does_not_block_next_one(store: Store) -> None:
-    first, second = await raised(store, FAILED, FAILED)
+    first, second = await write_alerts(store, FAILED, FAILED)
     assert await store.read(lambda tx: tx.alerts.list_unprocessed_ids(9)) == [first, second]
     await store.transact(lambda tx: tx.alerts.mark_unreadable(first, NOW))
 
@@ -117,7 +117,7 @@ async def test_unreadable_alert_does_not_block_next_one(store: Store) -> None:
 
 async def test_alerts_are_listed_by_filter(store: Store) -> None:
     task = Alert(AlertKind.TASK_FAILED, "r/t", "t failed", owner="ada")
-    first, second = await raised(store, FAILED, task)
+    first, second = await write_alerts(store, FAILED, task)
 
     async def listed(**which: Any) -> list[int]:
         return [row.id for row in await store.read(lambda tx: tx.alerts.list(AlertFilter(**which)))]
@@ -146,13 +146,13 @@ async def test_notification_is_claimed_by_only_one_sender(store: Store) -> None:
     (waiting,) = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
     assert waiting == taken[0]
     # A sender that sees no progress by the holder may take the notification over.
-    over = await store.transact(lambda tx: tx.notifications.claim(waiting, "c"))
-    assert over is not None
-    assert over.tries == 2
+    reclaimed = await store.transact(lambda tx: tx.notifications.claim(waiting, "c"))
+    assert reclaimed is not None
+    assert reclaimed.tries == 2
     # The first holder finishes too late, which has no effect.
     await store.transact(lambda tx: tx.notifications.finish(taken[0], NOW, "sent"))
-    assert await store.read(lambda tx: tx.notifications.list_due(NOW, 9)) == [over]
-    await store.transact(lambda tx: tx.notifications.finish(over, NOW, "sent"))
+    assert await store.read(lambda tx: tx.notifications.list_due(NOW, 9)) == [reclaimed]
+    await store.transact(lambda tx: tx.notifications.finish(reclaimed, NOW, "sent"))
     assert await store.read(lambda tx: tx.notifications.list_due(NOW, 9)) == []
 
 
@@ -197,9 +197,9 @@ async def test_latest_notification_of_each_group_is_found(store: Store) -> None:
             [("mail:a@b", "critical"), ("mail:other", "critical")]
         ), tx.notifications.list_by_group("test:x")
 
-    latest, of_fold = await store.transact(poll)
+    latest, in_group = await store.transact(poll)
     assert {key: one.content for key, one in latest.items()} == {("mail:a@b", "critical"): "2"}
-    assert len(of_fold) == 1
+    assert len(in_group) == 1
 
 
 # ── Overdue tasks and runs ────────────────────────────────────────────────────────────────────────────────────────
@@ -267,7 +267,9 @@ async def test_ready_task_count_is_capped(store: Store) -> None:
 
 
 async def test_purge_deletes_old_alerts_and_finished_notifications(store: Store) -> None:
-    first, _ = await raised(store, FAILED, replace(FAILED, subject="host-2"))  # The second alert is never processed.
+    first, _ = await write_alerts(
+        store, FAILED, replace(FAILED, subject="host-2")
+    )  # The second alert is never processed.
     await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(opened=[first]), NOW))
     await store.transact(
         lambda tx: tx.notifications.add([make_notification(ended_at=NOW, outcome="sent"), make_notification()])

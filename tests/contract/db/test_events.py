@@ -30,7 +30,7 @@ from warrener.events.journal import EventJournal, open_journal
 from warrener.scheduling.ordering import NEVER
 
 
-def turn(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:
+def with_journal(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:
     with open_journal(tx, NOW) as journal:
         return work(journal)
 
@@ -38,7 +38,9 @@ def turn(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:
 async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, store_factory: StoreFactory) -> None:
     async def write(other: Store) -> None:
         for _ in range(10):
-            await other.transact(partial(turn, lambda journal: announce(journal, "p", [Announcement("a/1", "me")])))
+            await other.transact(
+                partial(with_journal, lambda journal: announce(journal, "p", [Announcement("a/1", "me")]))
+            )
 
     seen = [0]
     async with asyncio.TaskGroup() as tasks:
@@ -82,7 +84,7 @@ async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(s
         rows.interests.delete_where(wait="b")
         assert (rows.interests.count(9, topic="t"), rows.waits.count(2, is_open=True)) == (1, 2)
 
-    await store.transact(partial(turn, work))
+    await store.transact(partial(with_journal, work))
 
 
 async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: Store) -> None:
@@ -99,8 +101,8 @@ async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: S
             ChangeSet(events=EventChanges(done_wakeups=[one.id for one in tx.events.list_wakeups([1], 9)])),
         )
     )
-    (first, are_all), left = await store.read(lambda tx: (tx.events.list_inbox_items(9), tx.events.wakeups.find(9)))
-    assert ([one.subject for one in first], are_all, [one.shard for one in left]) == (["0", "1"], False, [2])
+    (first, is_complete), left = await store.read(lambda tx: (tx.events.list_inbox_items(9), tx.events.wakeups.find(9)))
+    assert ([one.subject for one in first], is_complete, [one.shard for one in left]) == (["0", "1"], False, [2])
 
 
 async def test_wakeups_and_commands_can_exclude_owners_and_workflows(store: Store) -> None:

@@ -13,11 +13,11 @@ from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 async def test_drains_are_stored_until_deleted(store: Store) -> None:
     first = SuspensionRow("worker", "w", "anna", "new disk", NOW)
-    again = SuspensionRow("worker", "w", "ben", "", NOW + DAY)
+    replacement = SuspensionRow("worker", "w", "ben", "", NOW + DAY)
     host = SuspensionRow("host", "w", "anna", "", NOW)
-    for drain in (first, host, again):
+    for drain in (first, host, replacement):
         await store.transact(lambda tx, drain=drain: tx.suspensions.set(drain))  # type: ignore[misc]
-    assert await store.read(lambda tx: tx.suspensions.list_all()) == [host, again]
+    assert await store.read(lambda tx: tx.suspensions.list_all()) == [host, replacement]
     assert await store.transact(lambda tx: tx.suspensions.delete("worker", "w"))
     assert not await store.transact(lambda tx: tx.suspensions.delete("worker", "w"))
     assert await store.read(lambda tx: tx.suspensions.list_all()) == [host]
@@ -35,9 +35,9 @@ async def test_quarantine_replaces_previous_one(store: Store) -> None:
 
 
 async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store) -> None:
-    over, open_ = make_task_row(RUN, 0, finished_at=NOW), make_task_row(RUN, 1)
-    await insert_tasks(store, over, open_)
-    deaths = [
+    finished, open_ = make_task_row(RUN, 0, finished_at=NOW), make_task_row(RUN, 1)
+    await insert_tasks(store, finished, open_)
+    crashes = [
         WorkerCrashRow(RUN, n, attempt, 1, WorkerName("w"), InstanceId(f"b{attempt}"), NOW)
         for n in (0, 1)
         for attempt in (1, 2, 3)
@@ -47,12 +47,12 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
         for one in changes:
             await store.transact(lambda tx, one=one: tx.write(one))  # type: ignore[misc]
         return [
-            (death.n, death.attempt)
-            for death in await store.read(lambda tx: tx.host_restrictions.list_worker_crashes([1]))
+            (crash.n, crash.attempt)
+            for crash in await store.read(lambda tx: tx.host_restrictions.list_worker_crashes([1]))
         ]
 
     assert await left(
-        ChangeSet(workers=WorkerChanges(crashes=deaths)), ChangeSet(workers=WorkerChanges(crashes=deaths[:2]))
+        ChangeSet(workers=WorkerChanges(crashes=crashes)), ChangeSet(workers=WorkerChanges(crashes=crashes[:2]))
     ) == [
         (1, 1),
         (1, 2),

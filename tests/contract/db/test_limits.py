@@ -69,10 +69,10 @@ async def test_allocations_are_stored_per_scheduler(store: Store) -> None:
 
 
 async def test_scheduler_can_have_allocations_for_very_many_limits(store: Store) -> None:
-    portions = {f"writer:{n}": LimitAllocation(1, 1, 0, 0) for n in range(40_000)}
+    allocations = {f"writer:{n}": LimitAllocation(1, 1, 0, 0) for n in range(40_000)}
     for _ in range(2):
-        await store.transact(lambda tx: tx.limits.save_allocations("a", portions))
-    assert len(await store.read(lambda tx: tx.limits.get_allocations(portions))) == len(portions)
+        await store.transact(lambda tx: tx.limits.save_allocations("a", allocations))
+    assert len(await store.read(lambda tx: tx.limits.get_allocations(allocations))) == len(allocations)
 
 
 async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_factory: StoreFactory) -> None:
@@ -101,17 +101,17 @@ async def test_retained_limits_and_holds_are_added_and_removed(store: Store) -> 
 
 
 async def test_token_buckets_and_share_usage_are_replaced_and_purged(store: Store) -> None:
-    bucket, charge = (
+    bucket, usage = (
         TokenBucketRow("api", 0.5, NOW, NOW + DAY),
         ShareUsageRow(TaskQueue("job"), "ada", "a", 1e9 + 0.25, NOW),
     )
     for _ in range(2):
         await store.transact(lambda tx: tx.limits.save_buckets([bucket]))
-        await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(share_usage=[charge]))))
+        await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(share_usage=[usage]))))
     assert await store.read(lambda tx: tx.limits.get_buckets(["api", "other"])) == {"api": bucket}
     assert await store.read(
         lambda tx: (tx.limits.list_share_usage(NOW - DAY), tx.limits.list_share_usage(exclude_scheduler="a"))
-    ) == ([charge], [])
+    ) == ([usage], [])
     await store.transact(lambda tx: tx.limits.purge(NOW + 2 * DAY, NOW + DAY))
     assert await store.read(lambda tx: (tx.limits.get_buckets(["api"]), tx.limits.list_share_usage())) == ({}, [])
 

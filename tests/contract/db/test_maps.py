@@ -13,13 +13,20 @@ from warrener.db.rows.maps import MapItemsRow, MapRow
 
 
 async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
-    active, empty, far = MapRow(RUN, 0, 1, 5, 3), MapRow(RUN, 1, 1, 8, 0, is_open=False), MapRow(RUN, 2, 2, 9, 1)
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[active, empty, far]))))
+    active, empty, other_shard = (
+        MapRow(RUN, 0, 1, 5, 3),
+        MapRow(RUN, 1, 1, 8, 0, is_open=False),
+        MapRow(RUN, 2, 2, 9, 1),
+    )
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[active, empty, other_shard]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == [active]
-    over = replace(active, created=3, ended=3, failed=1, is_open=False)
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(updated=[over]))))
+    finished = replace(active, created=3, ended=3, failed=1, is_open=False)
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(updated=[finished]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == []
-    assert await store.read(lambda tx: tx.maps.load([over.ref, far.ref])) == {over.ref: over, far.ref: far}
+    assert await store.read(lambda tx: tx.maps.load([finished.ref, other_shard.ref])) == {
+        finished.ref: finished,
+        other_shard.ref: other_shard,
+    }
 
 
 async def test_restarted_map_replaces_previous_one(store: Store) -> None:

@@ -71,8 +71,8 @@ async def test_log_chunks_are_replaced_only_by_longer_ones(store: Store) -> None
 
 
 async def test_pending_commands_are_listed_in_order(store: Store) -> None:
-    far = make_run_row(shard=2).id
-    for run, what in ((RUN, "cancel"), (far, "cancel"), (RUN, "rerun")):
+    other_shard_run = make_run_row(shard=2).id
+    for run, what in ((RUN, "cancel"), (other_shard_run, "cancel"), (RUN, "rerun")):
         await store.transact(
             lambda tx, run=run, what=what: tx.write(
                 ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, NOW)]))
@@ -82,7 +82,9 @@ async def test_pending_commands_are_listed_in_order(store: Store) -> None:
     assert [(one.run, one.action) for one in found] == [(RUN, "cancel"), (RUN, "rerun")]
     await store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(done=[found[0].id]))))
     assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
-    assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(far))] == [far]
+    assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(other_shard_run))] == [
+        other_shard_run
+    ]
 
 
 async def test_audit_entries_are_listed_per_run(store: Store) -> None:

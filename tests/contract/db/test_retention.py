@@ -25,7 +25,7 @@ from warrener.db.rows.tasks import AttemptRow, UsageRow
 from warrener.db.store import open_store
 
 
-async def add_over(store: Store, key: str, days: int, tasks: int = 3, **more: Any) -> RunRow:
+async def add_finished_run(store: Store, key: str, days: int, tasks: int = 3, **more: Any) -> RunRow:
     """Add a run that finished `days` days ago, with a row in each related table for each of its tasks."""
     fields = {"state": "failed", "tasks": tasks, "finished_at": NOW - days * DAY, "digest": "d"} | more
     run = make_run_row(key, **fields)
@@ -51,29 +51,29 @@ async def add_over(store: Store, key: str, days: int, tasks: int = 3, **more: An
     return run
 
 
-async def retire(store: Store, before: datetime, limit: int) -> list[ArchiveRow]:
+async def delete_expired_runs(store: Store, before: datetime, limit: int) -> list[ArchiveRow]:
     """Delete all runs that finished before `before`, in batches of `limit` rows, and return the deleted rows."""
-    gone: list[ArchiveRow] = []
+    deleted: list[ArchiveRow] = []
     while rows := await store.read(lambda tx: tx.retention.find_expired_rows(1, before, limit)):
         await store.transact(lambda tx, rows=rows: tx.retention.delete_rows(rows, before))  # type: ignore[misc]
-        gone += rows
-        assert len(gone) < 1_000
-    return gone
+        deleted += rows
+        assert len(deleted) < 1_000
+    return deleted
 
 
 @pytest.mark.parametrize("limit", [1, 4, 500])
 async def test_expired_runs_are_deleted_with_all_their_rows(store: Store, limit: int) -> None:
-    old, older = await add_over(store, "old", 3), await add_over(store, "older", 4)
-    young, other = await add_over(store, "young", 1), await add_over(store, "other", 4, shard=2)
-    open_ = await add_over(store, "open", 4, state="running", finished_at=None)
-    gone = await retire(store, NOW - 2 * DAY, limit)
-    assert {row.run for row in gone} == {old.id, older.id}
-    tables = [row.table for row in gone if row.run == old.id and row.table != "workflows"]
+    old, older = await add_finished_run(store, "old", 3), await add_finished_run(store, "older", 4)
+    young, other = await add_finished_run(store, "young", 1), await add_finished_run(store, "other", 4, shard=2)
+    open_ = await add_finished_run(store, "open", 4, state="running", finished_at=None)
+    deleted = await delete_expired_runs(store, NOW - 2 * DAY, limit)
+    assert {row.run for row in deleted} == {old.id, older.id}
+    tables = [row.table for row in deleted if row.run == old.id and row.table != "workflows"]
     parts = ["tasks", "attempts", "usage", "logs", "stale_reports"] * 3 + ["needs", "run_annotations"] * 2 + ["runs"]
     assert sorted(tables) == sorted(parts)
-    assert [row.table for row in gone if row.table in ("tasks", "runs")][-1] == "runs"
-    assert next(row.fields for row in gone if row.table == "workflows")["definition"] == '{"tasks": {}}'
-    assert json.loads(json.dumps([row.fields for row in gone]))
+    assert [row.table for row in deleted if row.table in ("tasks", "runs")][-1] == "runs"
+    assert next(row.fields for row in deleted if row.table == "workflows")["definition"] == '{"tasks": {}}'
+    assert json.loads(json.dumps([row.fields for row in deleted]))
     left = await store.read(lambda tx: tx.runs.list(RunFilter()))
     assert {run.id for run in left} == {young.id, other.id, open_.id}
     for run, number in ((old, 0), (young, 3)):
@@ -85,10 +85,10 @@ async def test_expired_runs_are_deleted_with_all_their_rows(store: Store, limit:
 
 
 async def test_definition_is_deleted_once_no_run_uses_it(store: Store) -> None:
-    await add_over(store, "old", 3)
+    await add_finished_run(store, "old", 3)
     assert await store.read(lambda tx: tx.retention.list_unused_definitions(9)) == []
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d"])) == 0
-    await retire(store, NOW, 500)
+    await delete_expired_runs(store, NOW, 500)
     assert await store.read(lambda tx: tx.retention.list_unused_definitions(9)) == ["d"]
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "other"])) == 1
     assert await store.read(lambda tx: tx.runs.get_definition("d")) is None
@@ -96,9 +96,9 @@ async def test_definition_is_deleted_once_no_run_uses_it(store: Store) -> None:
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: Store, url: str) -> None:
-    await add_over(store, "old", 3)
-    await retire(store, NOW, 500)
-    came = threading.Event()
+    await add_finished_run(store, "old", 3)
+    await delete_expired_runs(store, NOW, 500)
+    run_written = threading.Event()
 
     async def drop() -> int:
         other = open_store(url)
@@ -108,14 +108,14 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
             await other.close()
 
     def drops() -> int:
-        assert came.wait(20)
+        assert run_written.wait(20)
         return asyncio.run(drop())
 
     def comes(tx: Transaction) -> None:
         tx.write(
             ChangeSet(runs=RunChanges(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new=[make_run_row("new")]))
         )
-        came.set()
+        run_written.set()
         time.sleep(0.5)  # The other transaction tries to delete the definition in the meantime.
 
     dropping = asyncio.get_running_loop().run_in_executor(None, drops)
@@ -124,19 +124,19 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
 
 
 async def test_key_of_deleted_run_can_be_reused(store: Store) -> None:
-    await add_over(store, "k", 3)
-    await retire(store, NOW, 500)
+    await add_finished_run(store, "k", 3)
+    await delete_expired_runs(store, NOW, 500)
     assert await store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", "k")])) == {}
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k")]))))
 
 
 async def test_restored_run_is_unchanged_and_not_immediately_expired(store: Store) -> None:
-    run = await add_over(store, "k", 3)
+    run = await add_finished_run(store, "k", 3)
     before = await store.read(
         lambda tx: (tx.runs.load([run.id]), tx.tasks.list_by_run(run.id), tx.tasks.list_run_needs(run.id))
     )
-    gone = await retire(store, NOW, 500)
-    rows = json.loads(json.dumps([{"table": row.table, **row.fields} for row in gone]))
+    deleted = await delete_expired_runs(store, NOW, 500)
+    rows = json.loads(json.dumps([{"table": row.table, **row.fields} for row in deleted]))
     for new in (True, False):
         assert await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW)) is new
     after = await store.read(
@@ -145,7 +145,7 @@ async def test_restored_run_is_unchanged_and_not_immediately_expired(store: Stor
     assert str(after) == str(before)
     assert len(await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(run.id, 0)))) == 1
     assert await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500)) == []
-    assert len(await retire(store, NOW + DAY, 500)) == len(gone)
+    assert len(await delete_expired_runs(store, NOW + DAY, 500)) == len(deleted)
 
 
 async def test_stale_reports_are_restored_even_if_their_ids_are_taken(store: Store) -> None:
@@ -154,8 +154,8 @@ async def test_stale_reports_are_restored_even_if_their_ids_are_taken(store: Sto
             ChangeSet(attempts=AttemptChanges(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)]))
         )
     )
-    run = await add_over(store, "k", 3)
-    archived = [{"table": row.table, **row.fields} for row in await retire(store, NOW, 500)]
+    run = await add_finished_run(store, "k", 3)
+    archived = [{"table": row.table, **row.fields} for row in await delete_expired_runs(store, NOW, 500)]
     rows = [row | {"id": 1} if row["table"] == "stale_reports" else row for row in archived]
     assert await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
     for ref in (TaskRef(RUN, 0), *(TaskRef(run.id, n) for n in range(3))):
@@ -163,7 +163,7 @@ async def test_stale_reports_are_restored_even_if_their_ids_are_taken(store: Sto
 
 
 async def test_partly_deleted_run_is_fully_restored_and_retained(store: Store) -> None:
-    run = await add_over(store, "k", 3)
+    run = await add_finished_run(store, "k", 3)
     rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
     await store.transact(lambda tx: tx.retention.delete_rows(rows[:2], NOW))
     archived = [{"table": row.table, **row.fields} for row in rows]
@@ -173,9 +173,9 @@ async def test_partly_deleted_run_is_fully_restored_and_retained(store: Store) -
 
 
 async def test_incomplete_or_invalid_run_is_not_restored(store: Store) -> None:
-    run = await add_over(store, "k", 3)
-    gone = await retire(store, NOW, 500)
-    rows = [{"table": row.table, **row.fields} for row in gone]
+    run = await add_finished_run(store, "k", 3)
+    deleted = await delete_expired_runs(store, NOW, 500)
+    rows = [{"table": row.table, **row.fields} for row in deleted]
     tasks = [row for row in rows if row["table"] == "tasks"]
     for damaged, reason in (
         ([row for row in rows if row is not tasks[0]], "3 tasks, but the archive contains 2"),
@@ -195,7 +195,7 @@ async def test_incomplete_or_invalid_run_is_not_restored(store: Store) -> None:
 
 
 async def test_run_retried_during_deletion_is_not_deleted(store: Store) -> None:
-    run = await add_over(store, "k", 3)
+    run = await add_finished_run(store, "k", 3)
     rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
     run.state, run.finished_at = "running", None
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=[run]))))
@@ -204,7 +204,7 @@ async def test_run_retried_during_deletion_is_not_deleted(store: Store) -> None:
 
 
 async def test_active_run_is_not_overwritten_from_archive(store: Store) -> None:
-    run = await add_over(store, "k", 3)
+    run = await add_finished_run(store, "k", 3)
     archived = [
         {"table": row.table, **row.fields}
         for row in await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
@@ -235,14 +235,14 @@ async def test_old_stale_reports_and_dead_letters_are_purged(store: Store) -> No
 
 
 async def test_run_with_pending_command_is_not_deleted(store: Store) -> None:
-    over = make_run_row("a", state="failed", finished_at=NOW)
+    finished = make_run_row("a", state="failed", finished_at=NOW)
     later = NOW + DAY
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[over]))))
-    found = await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
-    assert {row.run for row in found} == {over.id}
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[finished]))))
+    found = await store.read(lambda tx: tx.retention.find_expired_rows(finished.shard, later, 9))
+    assert {row.run for row in found} == {finished.id}
     await store.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(over.id, "rerun", NOW)])))
+        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(finished.id, "rerun", NOW)])))
     )
-    assert not await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
+    assert not await store.read(lambda tx: tx.retention.find_expired_rows(finished.shard, later, 9))
     await store.transact(lambda tx: tx.retention.delete_rows(found, later))
-    assert await store.read(lambda tx: tx.runs.load([over.id]))
+    assert await store.read(lambda tx: tx.runs.load([finished.id]))

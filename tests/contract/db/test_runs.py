@@ -29,12 +29,12 @@ async def test_run_round_trips(store: Store) -> None:
 
 
 async def test_finished_flags_are_returned_for_many_runs(store: Store) -> None:
-    open_, over, unknown = make_run_row("a"), make_run_row("b", state="failed", finished_at=NOW), make_run_row("c")
+    open_, finished, unknown = make_run_row("a"), make_run_row("b", state="failed", finished_at=NOW), make_run_row("c")
     reopening = make_run_row("d", state="failed", finished_at=NOW, paused_at=NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[open_, over, reopening]))))
-    request = [open_.id, over.id, unknown.id, reopening.id]
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[open_, finished, reopening]))))
+    request = [open_.id, finished.id, unknown.id, reopening.id]
     found = await store.read(lambda tx: tx.runs.get_finished_flags(request))
-    assert found == {open_.id: False, over.id: True, reopening.id: False}
+    assert found == {open_.id: False, finished.id: True, reopening.id: False}
     assert await store.read(lambda tx: tx.runs.get_finished_flags([])) == {}
 
 
@@ -133,24 +133,24 @@ async def test_sites_are_returned_only_for_unfinished_runs(store: Store) -> None
         make_run_row("b", site="north", finished_at=NOW),
         make_run_row("c"),
     )
-    far = make_run_row("d", site="south", shard=2)
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[here, done, none, far]))))
+    other_shard = make_run_row("d", site="south", shard=2)
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[here, done, none, other_shard]))))
     assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: "north"}
 
 
 async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:
-    paused, far = make_run_row("a", paused_at=NOW), make_run_row("b", paused_at=NOW, shard=2)
+    paused, other_shard = make_run_row("a", paused_at=NOW), make_run_row("b", paused_at=NOW, shard=2)
     children = [
         make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), parent=paused.id, parent_n=n // 2)
         for n in range(4)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[paused, far, *children]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[paused, other_shard, *children]))))
     assert await store.read(lambda tx: tx.runs.list_paused([0, 1])) == [paused.id]
     assert await store.read(lambda tx: tx.runs.get_latest_top_level()) == max(
-        paused, far, key=lambda run: get_creation_key(run.id)
+        paused, other_shard, key=lambda run: get_creation_key(run.id)
     )
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(paused.id, 0))) == children[1]
-    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(far.id, 0))) is None
+    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(other_shard.id, 0))) is None
 
 
 async def test_runs_are_listed_newest_first_and_found_by_id_prefix(store: Store) -> None:
@@ -186,20 +186,20 @@ async def search(store: Store, **wanted: Any) -> list[str]:
 
 async def test_runs_are_found_by_their_tags(store: Store) -> None:
     rows = [make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng)) for n in range(7)]
-    marks = [
-        mark
+    annotations = [
+        annotation
         for n, row in enumerate(rows)
-        for mark in build_annotations(
+        for annotation in build_annotations(
             row.id, ["nightly", "nightly", "big"] if n % 2 else ["nightly"] if n else [], "big"
         )
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=marks))))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=annotations))))
     assert await search(store, tags=("nightly",)) == ["6", "5", "4", "3", "2", "1"]
     assert await search(store, tags=["nightly", "big"]) == await search(store, tags=["big"]) == ["5", "3", "1"]
     assert await search(store, tags=["big"], workflow="other") == await search(store, tags=["nigh"]) == []
     assert await search(store) == ["6", "5", "4", "3", "2", "1", "0"]
     stored = await store.read(lambda tx: tx.runs.list_annotations(rows[1].id))
-    assert [(mark.n, mark.text) for mark in stored] == [(0, "big"), (1, "nightly"), (2, "big")]
+    assert [(annotation.n, annotation.text) for annotation in stored] == [(0, "big"), (1, "nightly"), (2, "big")]
 
 
 async def test_runs_are_found_by_parameters_and_outputs(store: Store) -> None:
@@ -231,7 +231,7 @@ async def test_search_scans_bounded_number_of_runs(store: Store, monkeypatch: py
         make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), params=f'{{"n":{n}}}', tasks=6)
         for n in range(7)
     ]
-    tagged = [mark for row in rows for mark in build_annotations(row.id, ["t"], "")]
+    tagged = [annotation for row in rows for annotation in build_annotations(row.id, ["t"], "")]
     tasks = [make_task_row(row.id, 0, output=f'{{"n":{n}}}') for n, row in enumerate(rows)]
     await store.transact(
         lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=tagged), tasks=TaskChanges(new=tasks)))

@@ -17,7 +17,7 @@ from warrener.db.rows.schedules import MANUAL_ORIGIN_PREFIX, SCHEDULE_ORIGIN, Ba
 NAME = "default/w"
 FIRST = DeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
 TIMES = [NOW.replace(microsecond=0) + n * timedelta(hours=5) for n in range(6)]
-FIRES = [new_occurrence(FIRST, one, SCHEDULE_ORIGIN, get_timezone("UTC"), NOW) for one in TIMES]
+OCCURRENCES = [new_occurrence(FIRST, one, SCHEDULE_ORIGIN, get_timezone("UTC"), NOW) for one in TIMES]
 
 
 async def write(store: Store, changes: ChangeSet) -> None:
@@ -61,8 +61,8 @@ async def test_rule_at_given_time_comes_from_version_deployed_then(store: Store)
 
 
 async def test_times_with_runs_include_only_scheduled_and_backfilled_runs(store: Store) -> None:
-    started = [fire._replace(run=RUN) for fire in FIRES]
-    more = [started[1]._replace(origin="b"), started[2]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[3]]
+    started = [occurrence._replace(run=RUN) for occurrence in OCCURRENCES]
+    more = [started[1]._replace(origin="b"), started[2]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), OCCURRENCES[3]]
     await write(store, ChangeSet(schedules=ScheduleChanges(occurrences=[*started[:2], *more, *started[4:]])))
     span = NAME, TIMES[1], TIMES[5]
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 9)) == [TIMES[1], TIMES[4]]
@@ -74,10 +74,13 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))
     failed = make_run_row("b", origin="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
     runs = [make_run_row("a", origin="b"), failed, make_run_row("c")]
-    fires = [fire._replace(origin="b", run=run.id) for fire, run in zip(FIRES, runs[:2], strict=False)]
+    occurrences = [
+        occurrence._replace(origin="b", run=run.id) for occurrence, run in zip(OCCURRENCES, runs[:2], strict=False)
+    ]
     backfill.started = 2
     await write(
-        store, ChangeSet(runs=RunChanges(new=runs), schedules=ScheduleChanges(occurrences=fires, backfills=[backfill]))
+        store,
+        ChangeSet(runs=RunChanges(new=runs), schedules=ScheduleChanges(occurrences=occurrences, backfills=[backfill])),
     )
     assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {(NAME, "b"): [runs[0].id]}
     assert await store.read(lambda tx: tx.schedules.list_open_backfills([NAME])) == [backfill]
@@ -87,30 +90,36 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
     assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == {TIMES[1]}
     await write(
         store,
-        ChangeSet(schedules=ScheduleChanges(occurrences=[FIRES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)])),
+        ChangeSet(
+            schedules=ScheduleChanges(occurrences=[OCCURRENCES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)])
+        ),
     )
     assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == set()
     assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
 
 
 async def test_compaction_keeps_counts_and_which_times_have_run(store: Store) -> None:
-    started = [one._replace(state="started", run=RUN) for one in FIRES]
-    others = [FIRES[2]._replace(state="skipped"), started[3]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[4]]
+    started = [one._replace(state="started", run=RUN) for one in OCCURRENCES]
+    others = [
+        OCCURRENCES[2]._replace(state="skipped"),
+        started[3]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN),
+        OCCURRENCES[4],
+    ]
     await write(
         store,
         ChangeSet(schedules=ScheduleChanges(occurrences=[*started[:2], *others, started[5]._replace(at=NOW + DAY)])),
     )
-    for folded in (1, 1, 1, 1, 0):
+    for compacted in (1, 1, 1, 1, 0):
         assert await store.read(lambda tx: tx.occurrences.filter_with_runs(NAME, TIMES)) == {*TIMES[:2], TIMES[5]}
-        assert await store.transact(lambda tx: tx.occurrences.compact(NOW + DAY, 1)) == folded
+        assert await store.transact(lambda tx: tx.occurrences.compact(NOW + DAY, 1)) == compacted
         assert await store.read(lambda tx: tx.occurrences.get_first_scheduled_time(NAME)) == TIMES[0]
-    folded_times = await store.read(lambda tx: tx.occurrences.list_compacted_between(NAME, TIMES[1], TIMES[3], 9))
-    assert folded_times == {TIMES[1]: "started", TIMES[2]: "skipped"}
+    compacted_times = await store.read(lambda tx: tx.occurrences.list_compacted_between(NAME, TIMES[1], TIMES[3], 9))
+    assert compacted_times == {TIMES[1]: "started", TIMES[2]: "skipped"}
     assert [one[1:] for one in await store.read(lambda tx: tx.occurrences.list_compacted_days(NAME, NOW + DAY, 9))] == [
         (1, 0),
         (2, 1),
     ]
-    assert await store.read(lambda tx: tx.occurrences.list_waiting(NAME, 9)) == [FIRES[4]]
+    assert await store.read(lambda tx: tx.occurrences.list_waiting(NAME, 9)) == [OCCURRENCES[4]]
 
 
 async def test_run_timers_include_not_before_and_expiry(store: Store) -> None:

@@ -87,15 +87,15 @@ async def test_ready_tasks_are_listed_in_sort_order(store: Store) -> None:
         )
         for _ in range(200)
     ]  # fmt: skip
-    apart = [
+    unrelated = [
         make_task_row(RUN, 7, shard=2),
         make_task_row(RUN, 8, scheduling_key=SchedulingKey("env")),
         make_task_row(RUN, 9, state=TaskState.DISPATCHED),
     ]
-    await insert_tasks(store, *rows, *apart)
+    await insert_tasks(store, *rows, *unrelated)
     found = await store.read(lambda tx: tx.tasks.list_ready([0, 1], JOB_KEY, 150))
-    turns = sorted(map(attrgetter("sort_key"), rows))
-    assert [*map(attrgetter("sort_key"), found)] == turns[:150]
+    sort_keys = sorted(map(attrgetter("sort_key"), rows))
+    assert [*map(attrgetter("sort_key"), found)] == sort_keys[:150]
     assert sorted(await store.read(lambda tx: tx.tasks.list_ready_queues([1, 2]))) == [SchedulingKey("env"), JOB_KEY]
     assert await store.read(lambda tx: tx.tasks.list_ready_queues([0])) == []
 
@@ -164,7 +164,7 @@ async def test_list_in_flight_returns_only_in_flight_states(store: Store) -> Non
 
 
 async def test_runs_are_filtered_by_succeeded_task_of_given_kinds(store: Store) -> None:
-    ids = [RunId(f"{notification}{RUN[1:]}") for notification in "abc"]
+    ids = [RunId(f"{prefix}{RUN[1:]}") for prefix in "abc"]
     await insert_tasks(
         store,
         make_task_row(ids[0], kind="job", state=TaskState.SUCCEEDED),
@@ -211,8 +211,8 @@ async def test_display_lists_failed_tasks_first_and_only_failed_items(store: Sto
     displayed = await store.read(lambda tx: tx.tasks.list_for_display(RUN, 5))
     assert [row.state for row in displayed] == [*[TaskState.FAILED] * 2, *[TaskState.EXPIRED] * 2, TaskState.RUNNING]
     assert [row.parent for row in displayed] == [None, 0, None, 0, None]
-    folded = await store.read(lambda tx: tx.tasks.list_by_run(RUN, collapse_maps=True))
-    assert [row.n for row in folded] == [
+    collapsed = await store.read(lambda tx: tx.tasks.list_by_run(RUN, collapse_maps=True))
+    assert [row.n for row in collapsed] == [
         row.n for row in (*plain, *items) if row.parent is None or row.state in (TaskState.FAILED, TaskState.EXPIRED)
     ]
     assert await store.read(lambda tx: tx.tasks.count_by_state(RUN)) == dict.fromkeys(TaskState, 2)
@@ -228,8 +228,10 @@ async def test_open_tasks_are_those_that_cancel_must_end(store: Store) -> None:
     assert {row.n for row in of_run} == {99, *(row.n for row in rows if row.state in open_)}
     of_map = await store.read(lambda tx: tx.tasks.list_open_items(TaskRef(RUN, 1), 99))
     assert {row.n for row in of_map} == {row.n for row in rows if row.state in open_ and row.parent == 1}
-    begun = await store.read(lambda tx: tx.tasks.list_started(RUN, 99))
-    assert {row.state for row in begun} == {row.state for row in of_run} - {TaskState.WAITING} | {TaskState.CANCELLING}
+    started = await store.read(lambda tx: tx.tasks.list_started(RUN, 99))
+    assert {row.state for row in started} == {row.state for row in of_run} - {TaskState.WAITING} | {
+        TaskState.CANCELLING
+    }
     ready = await store.read(lambda tx: tx.tasks.list_ready_by_run(RUN, 99))
     for read, whole in (("list_open", of_run), ("list_ready_by_run", ready)):
         numbers = range(last := max(row.n for row in whole), last + 1)

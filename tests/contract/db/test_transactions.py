@@ -73,14 +73,16 @@ async def test_repeatedly_cancelled_transaction_releases_its_connection(store_fa
     store = store_factory()
     await store.migrate(shards=SHARDS)
     for moment_s in (0.0, 0.001, 0.003, 0.01, 0.03):
-        over: list[int] = []
-        task = asyncio.create_task(store.transact(lambda _, over=over: (time.sleep(0.05), over.append(1))))  # type: ignore[misc]
+        completed: list[int] = []
+        task = asyncio.create_task(
+            store.transact(lambda _, completed=completed: (time.sleep(0.05), completed.append(1)))
+        )  # type: ignore[misc]
         await asyncio.sleep(moment_s)
         while not task.done():
             task.cancel()
             await asyncio.sleep(0)
         if url.startswith("sqlite") and moment_s:
-            assert over
+            assert completed
         if url.startswith("postgresql"):
             assert store._database._engine.pool.checkedout() == 0  # type: ignore[attr-defined]
 
@@ -90,12 +92,12 @@ async def test_service_frozen_in_transaction_does_not_block_others_for_long(
     store_factory: StoreFactory, store: Store, url: str
 ) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
-    begun, thaw = threading.Event(), threading.Event()
+    started, thaw = threading.Event(), threading.Event()
 
     def work(tx: Transaction) -> None:
         tx.shards.fence(epochs)
         tx.write(ChangeSet(runs=RunChanges(new=[make_run_row()])))
-        begun.set()
+        started.set()
         thaw.wait(30)
 
     async def frozen() -> None:
@@ -106,7 +108,7 @@ async def test_service_frozen_in_transaction_does_not_block_others_for_long(
             await own.close()
 
     freezing = asyncio.create_task(asyncio.to_thread(lambda: asyncio.run(frozen())))
-    await asyncio.to_thread(begun.wait, 10)
+    await asyncio.to_thread(started.wait, 10)
     try:
         async with asyncio.timeout(8):
             assert await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "two")) == dict.fromkeys(
@@ -121,11 +123,11 @@ async def test_service_frozen_in_transaction_does_not_block_others_for_long(
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_reader_sees_consistent_snapshot_during_concurrent_writes(store: Store, url: str) -> None:
-    looked, written = threading.Event(), threading.Event()
+    first_read_done, written = threading.Event(), threading.Event()
 
     def work(tx: Transaction) -> tuple[int, int]:
         before = len(tx.runs.list(RunFilter()))
-        looked.set()
+        first_read_done.set()
         assert written.wait(30)
         return before, len(tx.runs.list(RunFilter()))
 
@@ -137,7 +139,7 @@ async def test_reader_sees_consistent_snapshot_during_concurrent_writes(store: S
             await own.close()
 
     reading = asyncio.create_task(asyncio.to_thread(lambda: asyncio.run(read())))
-    await asyncio.to_thread(looked.wait, 30)
+    await asyncio.to_thread(first_read_done.wait, 30)
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row()]))))
     written.set()
     assert await reading == (0, 0)
@@ -145,23 +147,23 @@ async def test_reader_sees_consistent_snapshot_during_concurrent_writes(store: S
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_readers_do_not_wait_for_writers(store: Store, url: str) -> None:
-    row, begun, go_on = make_run_row(), asyncio.Event(), threading.Event()
+    row, started, proceed = make_run_row(), asyncio.Event(), threading.Event()
     loop = asyncio.get_running_loop()
 
     def work(tx: Transaction) -> None:
         tx.write(ChangeSet(runs=RunChanges(new=[row])))
-        loop.call_soon_threadsafe(begun.set)
+        loop.call_soon_threadsafe(started.set)
         if "sqlite" in url:
-            go_on.wait(10)
+            proceed.wait(10)
         else:
             tx.runs._connection.exec_driver_sql("SELECT pg_sleep(0.5)")
 
     async with asyncio.TaskGroup() as tasks:
         writing = tasks.create_task(store.transact(work))
-        await begun.wait()
+        await started.wait()
         assert await store.read(lambda tx: tx.runs.load([row.id])) == {}
         assert not writing.done()
-        go_on.set()
+        proceed.set()
     assert row.id in await store.read(lambda tx: tx.runs.load([row.id]))
 
 

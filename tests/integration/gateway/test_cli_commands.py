@@ -32,7 +32,7 @@ from warrener.messages.control import AutoscalerStatus, MemberInfo, MembershipUp
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
 from warrener_services.cli.__main__ import app
 
-Typed = Callable[..., Awaitable[Result]]
+CliInvoker = Callable[..., Awaitable[Result]]
 BEAT = Heartbeat(
     worker="job-a",
     instance_id="0123456789abcdef",
@@ -49,14 +49,14 @@ BEAT = Heartbeat(
 
 
 @pytest.fixture
-def run_cli(client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch) -> Typed:
+def run_cli(client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch) -> CliInvoker:
     """Provide a function that runs a CLI command against the test's gateway."""
     monkeypatch.setenv("WARRENER_GATEWAY", settings.listen_url)
     monkeypatch.setenv("WARRENER_STATE", str(settings.state))
     return lambda *args: asyncio.to_thread(CliRunner().invoke, app, args)
 
 
-def parsed(done: Result) -> Any:
+def parse_json_output(done: Result) -> Any:
     """Parse the JSON in a command's output, skipping the log lines that the in-process gateway writes there."""
     found = re.search(r"^[\[{].*", done.stdout, re.MULTILINE | re.DOTALL)
     assert found is not None, done.stdout
@@ -70,7 +70,7 @@ async def publish_message(settings: Settings, key: str, body: MessageBody) -> No
 
 
 async def test_workers_command_lists_workers_and_shows_details(
-    run_cli: Typed, client: AsyncClient, settings: Settings, store: Store
+    run_cli: CliInvoker, client: AsyncClient, settings: Settings, store: Store
 ) -> None:
     assert "No worker has reported" in (await run_cli("workers")).stdout
     seen = [MemberInfo(name="node1", status="alive", address="10.0.0.1"), MemberInfo(name="node2", status="failed")]
@@ -82,16 +82,16 @@ async def test_workers_command_lists_workers_and_shows_details(
     assert all(token in table for token in ("job-a", "north", "alive", "node2", "failed"))
     one = (await run_cli("workers", "show", "job-a")).stdout
     assert all(token in one for token in ("3 free of 4", "at 10.0.0.1", "cpus       16", "rack=a3"))
-    assert parsed(await run_cli("workers", "show", "job-a", "--json"))["attributes"]["cores"] == 16
+    assert parse_json_output(await run_cli("workers", "show", "job-a", "--json"))["attributes"]["cores"] == 16
     assert "did you mean 'job-a'?" in str((await run_cli("workers", "show", "job-b")).exception)
     assert "10.0.0.1" in (await run_cli("workers", "members")).stdout
-    assert len(parsed(await run_cli("workers", "members", "--json"))) == 2
-    assert [one["name"] for one in parsed(await run_cli("workers", "--json"))] == ["job-a"]
+    assert len(parse_json_output(await run_cli("workers", "members", "--json"))) == 2
+    assert [one["name"] for one in parse_json_output(await run_cli("workers", "--json"))] == ["job-a"]
     assert "cannot be combined" in str((await run_cli("workers", "--json", "--watch")).exception)
 
 
 async def test_autoscaler_pools_are_listed_with_reasons(
-    run_cli: Typed, client: AsyncClient, settings: Settings
+    run_cli: CliInvoker, client: AsyncClient, settings: Settings
 ) -> None:
     assert "No autoscaler has reported" in (await run_cli("workers", "autoscaler")).stdout
     token = AutoscalerStatus(
@@ -117,54 +117,59 @@ async def test_autoscaler_pools_are_listed_with_reasons(
     assert all(
         part in text for part in ("0-9", "burst: the backlog is long.", "last action: started", "error: no room")
     )
-    assert parsed(await run_cli("workers", "autoscaler", "--json"))[0]["desired"] == 3
+    assert parse_json_output(await run_cli("workers", "autoscaler", "--json"))[0]["desired"] == 3
     assert "is valid" in (await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml")).stdout
-    assert parsed(await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml", "--json"))["pools"]
+    assert parse_json_output(await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml", "--json"))[
+        "pools"
+    ]
     assert "specify an autoscaler FILE" in str((await run_cli("workers", "autoscaler", "check")).exception)
 
 
-async def test_config_command_changes_live_settings(run_cli: Typed) -> None:
+async def test_config_command_changes_live_settings(run_cli: CliInvoker) -> None:
     assert "No overrides are set" in (await run_cli("config", "list")).stdout
     assert "backlog is 5000" in (await run_cli("config", "set", "BACKLOG", "5000")).stdout
-    assert parsed(await run_cli("config", "set", "run_retention", "9d", "--json"))["version"] == 2
+    assert parse_json_output(await run_cli("config", "set", "run_retention", "9d", "--json"))["version"] == 2
     listed = (await run_cli("config", "list")).stdout
     assert "backlog" in listed
     assert "5000" in listed
     assert "Running services use the override 5000 instead" in (await run_cli("config", "show", "backlog")).stdout
-    assert parsed(await run_cli("config", "show", "backlog", "--json"))["configured"] == "5000"
+    assert parse_json_output(await run_cli("config", "show", "backlog", "--json"))["configured"] == "5000"
     assert "no longer overridden" in (await run_cli("config", "unset", "backlog")).stdout
-    assert not parsed(await run_cli("config", "unset", "run_retention", "--json"))["value"]
-    assert parsed(await run_cli("config", "list", "--json")) == []
+    assert not parse_json_output(await run_cli("config", "unset", "run_retention", "--json"))["value"]
+    assert parse_json_output(await run_cli("config", "list", "--json")) == []
 
 
-async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: Typed, store: Store) -> None:
+async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: CliInvoker, store: Store) -> None:
     dead_letters = [
         DeadLetterRow(0, f"m{n}", "three strikes", "warrener.control", "wake", "wake/1", b"{}", {"x": "y"}, NOW)
         for n in range(2)
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=dead_letters))))
     assert "three strikes" in (await run_cli("admin", "dead-letters", "list")).stdout
-    number = str(parsed(await run_cli("admin", "dead-letters", "list", "--json"))[0]["id"])
+    number = str(parse_json_output(await run_cli("admin", "dead-letters", "list", "--json"))[0]["id"])
     displayed = (await run_cli("admin", "dead-letters", "show", number)).stdout
     assert all(part in displayed for part in ("three strikes", "warrener.control wake", "header   x: y"))
-    assert parsed(await run_cli("admin", "dead-letters", "show", number, "--json"))["body"] == "{}"
+    assert parse_json_output(await run_cli("admin", "dead-letters", "show", number, "--json"))["body"] == "{}"
     assert "was deleted" in (await run_cli("admin", "dead-letters", "delete", number)).stdout
     assert "no dead letter" in str((await run_cli("admin", "dead-letters", "replay", number)).exception)
 
 
 async def test_settings_command_shows_values_sources_and_presets(
-    run_cli: Typed, monkeypatch: pytest.MonkeyPatch
+    run_cli: CliInvoker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WARRENER_SLOTS", "7")
     everything = (await run_cli("config", "show")).stdout
     assert "the environment" in everything
-    assert parsed(await run_cli("config", "show", "--json"))["slots"] == {"value": "7", "from": "the environment"}
+    assert parse_json_output(await run_cli("config", "show", "--json"))["slots"] == {
+        "value": "7",
+        "from": "the environment",
+    }
     one = (await run_cli("config", "show", "WARRENER_LOAD_HIGH")).stdout
     assert "warrener config set load_high" in one
-    assert parsed(await run_cli("config", "show", "lease", "--json"))["name"] == "lease"
+    assert parse_json_output(await run_cli("config", "show", "lease", "--json"))["name"] == "lease"
     assert "did you mean 'lease'?" in str((await run_cli("config", "show", "leas")).exception)
     assert "WARRENER_" in (await run_cli("config", "show", "--preset", "fleet")).stdout
-    assert parsed(await run_cli("config", "show", "--preset", "laptop", "--json")) == {}
+    assert parse_json_output(await run_cli("config", "show", "--preset", "laptop", "--json")) == {}
     assert "the presets are laptop, lab, fleet" in str((await run_cli("config", "show", "--preset", "x")).exception)
 
 
@@ -176,24 +181,26 @@ applications:
 """
 
 
-async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: Typed, tmp_path: Path) -> None:
+async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: CliInvoker, tmp_path: Path) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
-    assert not parsed(await run_cli("admin", "targets", "apply", str(file), "--dry-run", "--json"))["applied"]
+    assert not parse_json_output(await run_cli("admin", "targets", "apply", str(file), "--dry-run", "--json"))[
+        "applied"
+    ]
     assert "No targets are defined" in (await run_cli("admin", "targets", "list")).stdout
     assert "Version 1 applies" in (await run_cli("admin", "targets", "apply", str(file))).stdout
     assert "No changes" in (await run_cli("admin", "targets", "apply", str(file))).stdout
     table = " ".join((await run_cli("admin", "targets", "list")).stdout.split())
     assert "hpc cpus 8 partition batch, gpu plot here plot" in table
-    assert parsed(await run_cli("admin", "targets", "list", "--json"))["version"] == 1
+    assert parse_json_output(await run_cli("admin", "targets", "list", "--json"))["version"] == 1
     assert "cpus: 8" in (await run_cli("admin", "targets", "show", "hpc")).stdout
-    assert parsed(await run_cli("admin", "targets", "show", "here", "--json"))["applications"] == {
+    assert parse_json_output(await run_cli("admin", "targets", "show", "here", "--json"))["applications"] == {
         "plot": {"argv": ["plot"]}
     }
     assert "did you mean 'hpc'" in str((await run_cli("admin", "targets", "show", "hpcc")).exception)
 
 
 @pytest.mark.parametrize("how", [(), ("--json",)])
-async def test_target_can_be_paused_and_resumed(run_cli: Typed, tmp_path: Path, how: tuple[str, ...]) -> None:
+async def test_target_can_be_paused_and_resumed(run_cli: CliInvoker, tmp_path: Path, how: tuple[str, ...]) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
     await run_cli("admin", "targets", "apply", str(file))
     assert "hpc" in (await run_cli("admin", "targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
@@ -202,18 +209,18 @@ async def test_target_can_be_paused_and_resumed(run_cli: Typed, tmp_path: Path, 
     assert "is paused" not in (await run_cli("admin", "targets", "list")).stdout
 
 
-async def test_limit_can_be_set_shown_and_removed(run_cli: Typed) -> None:
-    assert parsed(await run_cli("admin", "limits", "set", "tape", "3", "--json"))["maximum"] == 3
+async def test_limit_can_be_set_shown_and_removed(run_cli: CliInvoker) -> None:
+    assert parse_json_output(await run_cli("admin", "limits", "set", "tape", "3", "--json"))["maximum"] == 3
     assert "tape 3 0 0" in " ".join((await run_cli("admin", "limits")).stdout.split())
     assert "tape: 0 of 3 in use, 0 waiting" in (await run_cli("admin", "limits", "show", "tape")).stdout
-    assert parsed(await run_cli("admin", "limits", "show", "tape", "--json"))["held_by"] == []
+    assert parse_json_output(await run_cli("admin", "limits", "show", "tape", "--json"))["held_by"] == []
     assert "Deleted the limit tape" in (await run_cli("admin", "limits", "delete", "tape")).stdout
     assert "There are no limits" in (await run_cli("admin", "limits")).stdout
 
 
 @pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
 async def test_drain_is_shown_until_undrained(
-    run_cli: Typed, client: AsyncClient, store: Store, named: tuple[str, ...]
+    run_cli: CliInvoker, client: AsyncClient, store: Store, named: tuple[str, ...]
 ) -> None:
     row = WorkerRow.from_heartbeat(BEAT, await store.now())
     await store.transact(lambda tx: tx.workers.save([row]))
@@ -226,7 +233,7 @@ async def test_drain_is_shown_until_undrained(
 
 
 async def test_clean_requires_confirmation(
-    run_cli: Typed, client: AsyncClient, settings: Settings, store: Store
+    run_cli: CliInvoker, client: AsyncClient, settings: Settings, store: Store
 ) -> None:
     run = await client.submit(WORKFLOW)
     await set_run_state(store, run.id, "succeeded")

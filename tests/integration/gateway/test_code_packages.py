@@ -34,7 +34,7 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path / "code"
 
 
-async def address_of(store: Store, digest: str, within_s: int = 600) -> CodePackageAddress:
+async def make_signed_address(store: Store, digest: str, within_s: int = 600) -> CodePackageAddress:
     row, until_s = await store.read(lambda tx: tx.packages.get_complete(digest)), int(time.time()) + within_s
     return CodePackageAddress(chunks=len(row.chunks), until_s=until_s, signature=row.sign(until_s))
 
@@ -47,7 +47,7 @@ async def test_referenced_package_survives_cleanup_and_restore_and_any_gateway_s
     async with run_gateway(make_settings(tmp_path / "a", store=url)) as client, open_store(url) as store:
         await client.deploy(workflow := await client.prepare(WORKFLOW, code=directory))
         await client.upload_package(build_package(directory / "lib"))
-        address = await address_of(store, digest := workflow["code"]["digest"])
+        address = await make_signed_address(store, digest := workflow["code"]["digest"])
         moments = [datetime.now(UTC) + timedelta(days=days) for days in (-1, 1, 1)]
         assert await store.transact(lambda tx: [*map(tx.packages.delete_unused, moments)]) == [0, 1, 0]
     await back_up_store(url, directory)
@@ -59,49 +59,52 @@ async def test_referenced_package_survives_cleanup_and_restore_and_any_gateway_s
 
 
 async def test_only_valid_signed_address_replaces_token(directory: Path, tmp_path: Path, store: Store) -> None:
-    settings, packed, other = (
+    settings, package, other = (
         make_settings(tmp_path, token=TOKEN),
         build_package(directory),
         build_package(directory / "lib"),
     )
-    async with run_gateway(settings) as client, make_http_client(settings) as stranger:
-        await asyncio.gather(*map(client.upload_package, (packed, packed, other)))
-        path, good = f"/api/v1/code-packages/{packed.digest}", dict(await address_of(store, packed.digest))
-        old, foreign = dict(await address_of(store, packed.digest, -60)), dict(await address_of(store, other.digest))
+    async with run_gateway(settings) as client, make_http_client(settings) as anonymous_client:
+        await asyncio.gather(*map(client.upload_package, (package, package, other)))
+        path, good = f"/api/v1/code-packages/{package.digest}", dict(await make_signed_address(store, package.digest))
+        old, foreign = (
+            dict(await make_signed_address(store, package.digest, -60)),
+            dict(await make_signed_address(store, other.digest)),
+        )
         for proof, status in ((good, 200), (old, 404), (foreign, 404), (good | {"until_s": 2**40}, 404), ({}, 422)):
-            assert (await stranger.get(f"{path}/chunks/0", params=proof)).status_code == status
+            assert (await anonymous_client.get(f"{path}/chunks/0", params=proof)).status_code == status
         for method, rest in (("PUT", ""), ("POST", "/chunks"), ("POST", "/chunks/0"), ("GET", "/chunks/0/x")):
-            assert (await stranger.request(method, path + rest, params=good)).status_code == 401
+            assert (await anonymous_client.request(method, path + rest, params=good)).status_code == 401
 
 
 async def test_invalid_packages_are_rejected_and_do_not_block_valid_upload(
     client: AsyncClient, raw: httpx.AsyncClient, directory: Path
 ) -> None:
-    packed, forged = build_package(directory), build_package(directory / "lib")
-    vars(forged)["digest"] = packed.digest
+    package, forged = build_package(directory), build_package(directory / "lib")
+    vars(forged)["digest"] = package.digest
     for wrong, description in ((forged, "does not match the code package"), (CodePackage(b"no archive"), "damaged")):
         with pytest.raises(InvalidRequestError, match=description):
             await client.upload_package(wrong)
-    assert (await raw.post(f"/api/v1/code-packages/{packed.digest}/chunks", json={"content": "?"})).status_code == 422
+    assert (await raw.post(f"/api/v1/code-packages/{package.digest}/chunks", json={"content": "?"})).status_code == 422
     for make_request in (client.submit, client.deploy):
         with pytest.raises(InvalidRequestError, match="has not been uploaded"):
-            await make_request(WORKFLOW | {"code": packed.code})
+            await make_request(WORKFLOW | {"code": package.code})
     await client.submit(await client.prepare(WORKFLOW, code=directory))
 
 
 async def test_worker_verifies_cached_package_and_rejects_symlinks_in_run_directory(
     client: AsyncClient, store: Store, settings: Settings, directory: Path, tmp_path: Path
 ) -> None:
-    await client.upload_package(packed := build_package(directory))
-    address, run = await address_of(store, packed.digest), tmp_path / "run"
-    (tmp_path / packed.digest).write_bytes(build_package(directory / "lib").content)
+    await client.upload_package(package := build_package(directory))
+    address, run = await make_signed_address(store, package.digest), tmp_path / "run"
+    (tmp_path / package.digest).write_bytes(build_package(directory / "lib").content)
     with pytest.raises(TaskFailedError, match="WARRENER_GATEWAY"):
         await CodePackageFetcher(tmp_path, "http://127.0.0.1:1", timeout_s=0).install(
-            packed.digest, address, print, run
+            package.digest, address, print, run
         )
     (run / "lib").symlink_to(tmp_path)
     half = address.model_copy(update={"chunks": 1})
     for given, description in ((None, "does not have it"), (half, "does not match"), (address, "lib")):
         with pytest.raises(TaskFailedError, match=description):
-            await CodePackageFetcher(tmp_path, settings.gateway_url).install(packed.digest, given, print, run)
+            await CodePackageFetcher(tmp_path, settings.gateway_url).install(package.digest, given, print, run)
     assert not (tmp_path / "data").exists()

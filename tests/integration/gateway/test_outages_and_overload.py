@@ -41,7 +41,7 @@ async def test_gateway_returns_503_without_database(tmp_path: Path) -> None:
         ).status_code == 503  # A script that waits for workers must not submit yet.
 
 
-async def take_up(store: Store) -> int:
+async def start_accepted_runs(store: Store) -> int:
     """Mark the accepted runs as running, as a scheduler would, and return their number."""
 
     def write(tx: Transaction) -> int:
@@ -62,31 +62,31 @@ async def test_submissions_beyond_backlog_are_rejected_with_retry_after(tmp_path
         answer = await raw.post("/api/v1/runs", json={"workflow": WORKFLOW})
         assert (answer.status_code, answer.headers["Retry-After"]) == (429, "5")
         assert "3 accepted runs are waiting for a scheduler" in answer.json()["problems"][0]
-        async with AsyncClient(settings.listen_url, overload_timeout_s=1) as hasty:
+        async with AsyncClient(settings.listen_url, overload_timeout_s=1) as short_timeout_client:
             with pytest.raises(OverloadedError, match="WARRENER_BACKLOG"):
-                await hasty.submit(WORKFLOW, owner="ada")
+                await short_timeout_client.submit(WORKFLOW, owner="ada")
         assert len((await client.list_runs()).runs) == 3
 
 
 async def test_client_submitting_in_loop_backs_off_until_backlog_drains(tmp_path: Path, store: Store) -> None:
     settings = make_settings(tmp_path, backlog=5)
-    reported: list[float] = []
+    pauses_s: list[float] = []
     async with (
         run_gateway(settings),
-        AsyncClient(settings.listen_url, on_busy=lambda _, pause_s: reported.append(pause_s)) as client,
+        AsyncClient(settings.listen_url, on_busy=lambda _, pause_s: pauses_s.append(pause_s)) as client,
         asyncio.TaskGroup() as tasks,
     ):
 
         async def schedule_when_full() -> None:
-            await wait_until(lambda: reported)
-            while await take_up(store):
+            await wait_until(lambda: pauses_s)
+            while await start_accepted_runs(store):
                 await asyncio.sleep(1)
 
         tasks.create_task(schedule_when_full())
         runs = [await client.submit(WORKFLOW, key=f"k{number}", owner="ada") for number in range(7)]
     assert len({run.id for run in runs}) == 7
-    assert reported
-    assert 5 <= reported[0] <= 7.5
+    assert pauses_s
+    assert 5 <= pauses_s[0] <= 7.5
 
 
 @pytest.mark.usefixtures("client")

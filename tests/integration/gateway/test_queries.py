@@ -126,11 +126,11 @@ async def test_wait_returns_when_run_finishes_or_raises_on_timeout(client: Async
 
 
 async def test_shutdown_ends_long_polls(settings: Settings) -> None:
-    async with AsyncClient(settings.listen_url) as patient:
+    async with AsyncClient(settings.listen_url) as polling_client:
         async with run_gateway(settings) as client:
             submitted = await client.submit(WORKFLOW, owner="ada")
-            seen = (await patient.get_status(submitted.id)).etag
-            waiting = asyncio.create_task(patient.get_status(submitted.id, wait_s=30, etag=seen))
+            seen = (await polling_client.get_status(submitted.id)).etag
+            waiting = asyncio.create_task(polling_client.get_status(submitted.id, wait_s=30, etag=seen))
             await client.get_health()
         async with asyncio.timeout(5):
             (result,) = await asyncio.gather(waiting, return_exceptions=True)

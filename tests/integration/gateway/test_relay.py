@@ -32,12 +32,12 @@ async def shop(tmp_path: Path) -> AsyncIterator[sqlite3.Connection]:
         yield connection
 
 
-async def relayed(client: AsyncClient, directory: Path, url: str = "") -> list[RelayResult]:
+async def run_relay(client: AsyncClient, directory: Path, url: str = "") -> list[RelayResult]:
     async with SubmissionTable(url or f"sqlite:///{directory}/shop") as table:
         return [one async for one in deliver_pending(table, client, read_submit_key(directory))]
 
 
-async def keys_of(client: AsyncClient) -> list[str]:
+async def list_run_keys(client: AsyncClient) -> list[str]:
     return sorted(run.key for run in (await client.list_runs()).runs)
 
 
@@ -52,11 +52,11 @@ async def test_committed_submission_creates_one_run_despite_relay_failure(
     async with AsyncClient("http://127.0.0.1:1") as nobody:
         for gateway in (nobody, client):
             with pytest.raises(UnavailableError):
-                await relayed(gateway, tmp_path)
-    assert await keys_of(client) == ["done"]
+                await run_relay(gateway, tmp_path)
+    assert await list_run_keys(client) == ["done"]
     shop.execute("DROP TRIGGER t")
-    assert [len(await relayed(client, tmp_path)) for _ in range(2)] == [1, 0]
-    assert await keys_of(client) == ["done"]
+    assert [len(await run_relay(client, tmp_path)) for _ in range(2)] == [1, 0]
+    assert await list_run_keys(client) == ["done"]
 
 
 async def test_forged_and_rejected_rows_are_marked_failed_and_block_no_others(
@@ -71,11 +71,11 @@ async def test_forged_and_rejected_rows_are_marked_failed_and_block_no_others(
         for wrong in ({"key": "k", "params": {"night": 1}}, {"key": None}, {"key": "k", "strict": True}):
             with pytest.raises(InvalidRequestError):
                 submissions.submit(shop, WORKFLOW, **wrong)
-    assert [bool(one.error) for one in await relayed(client, tmp_path)] == [True, True, True, False]
-    assert await relayed(client, tmp_path) == []
+    assert [bool(one.error) for one in await run_relay(client, tmp_path)] == [True, True, True, False]
+    assert await run_relay(client, tmp_path) == []
     await SubmissionTable(f"sqlite:///{tmp_path}/shop").retry_failed()
-    assert len(await relayed(client, tmp_path)) == 3
-    assert await keys_of(client) == ["good"]
+    assert len(await run_relay(client, tmp_path)) == 3
+    assert await list_run_keys(client) == ["good"]
 
 
 @pytest.mark.postgresql
@@ -91,7 +91,7 @@ async def test_late_commit_is_relayed_and_two_relays_create_no_duplicates(
             submissions.submit(slow, WORKFLOW, key="unawaited")
         await submissions.submit_async(slow, WORKFLOW, key="slow")
         await submissions.submit_async(pool, WORKFLOW, key="quick")
-        await relayed(client, tmp_path, postgresql_url)
-        assert await keys_of(client) == ["quick"]
-    await asyncio.gather(*(relayed(client, tmp_path, postgresql_url) for _ in range(2)))
-    assert await keys_of(client) == ["quick", "slow"]
+        await run_relay(client, tmp_path, postgresql_url)
+        assert await list_run_keys(client) == ["quick"]
+    await asyncio.gather(*(run_relay(client, tmp_path, postgresql_url) for _ in range(2)))
+    assert await list_run_keys(client) == ["quick", "slow"]

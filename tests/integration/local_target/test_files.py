@@ -42,7 +42,7 @@ TRAPS = {
 }
 
 
-class TestWhatAJobDoesToItsFiles:
+class TestJobTampering:
     """A job is not given the path of its attempt directory, but it runs as the same user and can find it."""
 
     @pytest.mark.parametrize("trap", TRAPS)
@@ -118,11 +118,11 @@ class TestDamagedFiles:
         assert find_pids_with_env(str(output_file(target, started))) == []
         assert read_text_or_empty(tmp_path / "count") == "ran\n"
 
-    @pytest.mark.parametrize("rubbish", [b"\xee\0", b"argv=fals"], ids=["no text", "another command"])
-    async def test_damaged_spec_of_unstarted_job_is_rewritten(self, target, job, monkeypatch, rubbish):
+    @pytest.mark.parametrize("garbage", [b"\xee\0", b"argv=fals"], ids=["no text", "another command"])
+    async def test_damaged_spec_of_unstarted_job_is_rewritten(self, target, job, monkeypatch, garbage):
         await leave_unstarted_attempt(target, job("true"), monkeypatch)
         with (target.get_attempt_dir(REF) / "spec").open("r+b") as spec:
-            spec.write(rubbish)
+            spec.write(garbage)
         ended = await wait_for_end(target, await start_job(target, job("true")))
         assert (ended.exit_code, ended.error) == (0, None)
 

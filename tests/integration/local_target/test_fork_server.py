@@ -27,16 +27,16 @@ fork_server.serve(_socket.socket(fileno=0))
 """
 
 
-def field(pid: int, number: int) -> int:
+def read_stat_field(pid: int, number: int) -> int:
     """Return a field of /proc/PID/stat, numbered as in proc(5)."""
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[number - 3])
 
 
 def get_fork_server_pid(target, started) -> int:
-    return field(get_runner_pid(target, started), 4)
+    return read_stat_field(get_runner_pid(target, started), 4)
 
 
-class TestStarter:
+class TestForkServer:
     async def test_killed_fork_server_is_replaced_and_its_runners_continue(self, target, job, tmp_path):
         first = await start_job(target, job(*shell("while [ ! -e go ]; do sleep 0.02; done; exit 3")))
         killed = get_fork_server_pid(target, first)
@@ -78,7 +78,7 @@ class TestRunner:
         await wait_until((directory / "log.0").exists)
         process = Path(f"/proc/{runner}")
         # The runner leads its own session.
-        assert (field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)
+        assert (read_stat_field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)
         assert (process / "environ").read_bytes() == b""
         assert (process / "cmdline").read_bytes().rstrip(b"\0") == b"runner " + os.fsencode(directory)
         opened = [str(one.readlink()) for one in (process / "fd").iterdir()]

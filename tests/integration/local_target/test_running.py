@@ -14,7 +14,7 @@ from warrener.targets.local import LocalTarget
 from warrener_plugins.testing.targets import ENV, REF, get_deadline_s, read_output, shell, start_job, wait_for_end
 
 
-class TestEnds:
+class TestStartErrors:
     async def test_error_names_missing_command(self, target, job):
         ended = await wait_for_end(target, await start_job(target, job("no-such-command-here")))
         assert ended.error == "the command no-such-command-here cannot be started: there is no such file"
@@ -64,7 +64,7 @@ class TestPolling:
         assert (await wait_for_end(target, await start_job(target, job("true")))).exit_code == 0
 
 
-class TestOnce:
+class TestUnstartedAttempts:
     async def test_recorded_attempt_without_runner_can_be_started(self, target, job, tmp_path, monkeypatch):
         work = job(*shell("echo ran >> count"))
         await leave_unstarted_attempt(target, work, monkeypatch)
@@ -84,7 +84,7 @@ class TestOnce:
         assert read_text_or_empty(tmp_path / "count") == ""
 
 
-class TestOutlivesItsWorker:
+class TestCleanup:
     async def test_clean_up_removes_all_files_and_is_idempotent(self, target, job, tmp_path):
         started = await start_job(target, job("true"))
         await wait_for_end(target, started)

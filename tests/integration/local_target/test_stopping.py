@@ -64,7 +64,7 @@ class TestStops:
 
     async def test_job_that_froze_its_runner_is_stopped(self, target, job):
         started = await start_job(target, job(*shell("kill -STOP $PPID; sleep 60"), grace_s=0.5))
-        await wait_until(lambda: state_of_runner(target, started) == "T")
+        await wait_until(lambda: get_runner_state(target, started) == "T")
         await target.kill(started, "cancelled")
         assert (await wait_for_end(target, started)).stop_reason == "cancelled"
 
@@ -72,13 +72,13 @@ class TestStops:
         monkeypatch.setattr("warrener.targets.local.STOP_TIMEOUT_S", 1.0)
         script = "trap '' TERM; while :; do kill -STOP $PPID; done"
         started = await start_job(target, job(*shell(script), grace_s=60))
-        await wait_until(lambda: state_of_runner(target, started) == "T")
+        await wait_until(lambda: get_runner_state(target, started) == "T")
         await target.kill(started, "cancelled")
         assert "the runner died" in (await wait_for_end(target, started)).reason
         assert find_pids_with_env(str(output_file(target, started))) == []
 
 
-def state_of_runner(target, started):
+def get_runner_state(target, started):
     runner = int(read_text_or_empty(target.get_attempt_dir(started.ref) / "runner").split()[0])
     return Path(f"/proc/{runner}/stat").read_text().rpartition(")")[2].split()[0]
 
@@ -118,7 +118,7 @@ while time.monotonic() < end:
 """
 
 
-class TestNothingIsLeft:
+class TestProcessCleanup:
     async def test_daemon_is_killed_when_command_exits(self, target, job, tmp_path):
         ended = await wait_for_end(target, await start_job(target, job(*python(DAEMON))))
         assert ended.exit_code == 0

@@ -23,35 +23,35 @@ from warrener.worker.executor import Assignment
 
 @virtual_time
 async def test_stop_reason_decides_whether_attempt_is_reported() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
-    async with WorkerHarness(owner, executor, SITE):
-        one, two = await dispatch_and_grant(owner, 0), await dispatch_and_grant(owner, 1)
+    async with WorkerHarness(scheduler, executor, SITE):
+        one, two = await dispatch_and_grant(scheduler, 0), await dispatch_and_grant(scheduler, 1)
         await executor.wait_until(lambda: len(executor.started) == 2)
-        await owner.stop(one.claims[0], "revoked")
-        await owner.stop(two.claims[0], "cancelled")
-        report = await owner.next_report()
+        await scheduler.stop(one.claims[0], "revoked")
+        await scheduler.stop(two.claims[0], "cancelled")
+        report = await scheduler.next_report()
         assert (report.n, report.outcome) == (1, AttemptOutcome.CANCELLED)
-        await executor.wait_until(lambda: len(executor.forgotten) == 1)
+        await executor.wait_until(lambda: len(executor.cleaned_up) == 1)
     assert dict(executor.stopped) == {one.claims[0].ref: "revoked", two.claims[0].ref: "cancelled"}
 
 
 @virtual_time
 async def test_stop_arriving_with_grant_prevents_start() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
-    async with WorkerHarness(owner, executor, SITE):
-        await owner.send_dispatches(owner.make_dispatch())
-        claims = await owner.next_claims()
-        await owner.stop(claims.claims[0], "cancelled")
-        await owner.grant(claims)
-        assert (await owner.next_report()).outcome is AttemptOutcome.CANCELLED
+    async with WorkerHarness(scheduler, executor, SITE):
+        await scheduler.send_dispatches(scheduler.make_dispatch())
+        claims = await scheduler.next_claims()
+        await scheduler.stop(claims.claims[0], "cancelled")
+        await scheduler.grant(claims)
+        assert (await scheduler.next_report()).outcome is AttemptOutcome.CANCELLED
     assert not executor.started
 
 
 @virtual_time
 async def test_attempt_that_succeeds_despite_stop_is_reported_as_succeeded() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
 
     async def finishes_anyway(_assignment: Assignment) -> str:
         try:
@@ -61,17 +61,17 @@ async def test_attempt_that_succeeds_despite_stop_is_reported_as_succeeded() -> 
         raise AssertionError
 
     executor.actions[0] = finishes_anyway
-    async with WorkerHarness(owner, executor, SITE):
-        claims = await dispatch_and_grant(owner)
+    async with WorkerHarness(scheduler, executor, SITE):
+        claims = await dispatch_and_grant(scheduler)
         await executor.wait_until(lambda: bool(executor.started))
-        await owner.stop(claims.claims[0], "cancelled")
-        report = await owner.next_report()
+        await scheduler.stop(claims.claims[0], "cancelled")
+        report = await scheduler.next_report()
         assert (report.outcome, report.output) == (AttemptOutcome.SUCCEEDED, "done")
 
 
 @virtual_time
 async def test_every_executor_failure_becomes_report() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.STAGE)
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.STAGE)
 
     async def fail(_assignment: Assignment) -> None:
         raise TaskFailedError(FailureCause.STAGE, "no such\0file", exit_code=3)
@@ -89,14 +89,14 @@ async def test_every_executor_failure_becomes_report() -> None:
         0: fail, 1: break_down, 2: lambda _: output({1, 2}), 3: lambda _: output("x" * 70_000),
         4: lambda _: output({"nan": float("nan")}), 5: run_forever, 6: cancel_itself,
     }  # fmt: skip
-    async with WorkerHarness(owner, executor, SITE, slots=7):
+    async with WorkerHarness(scheduler, executor, SITE, slots=7):
         for n in range(7):
-            dispatch = owner.make_dispatch(n, kind=TaskKind.STAGE, timeout_s=3.0)
-            await owner.send_dispatches(dispatch, task_queue="stage")
-            await owner.grant(await owner.next_claims())
+            dispatch = scheduler.make_dispatch(n, kind=TaskKind.STAGE, timeout_s=3.0)
+            await scheduler.send_dispatches(dispatch, task_queue="stage")
+            await scheduler.grant(await scheduler.next_claims())
         reports = {}
         while len(reports) < 7:
-            reports |= {report.n: report for report in (await owner.next_reports()).reports}
+            reports |= {report.n: report for report in (await scheduler.next_reports()).reports}
     assert [reports[n].cause for n in range(7)] == [
         FailureCause.STAGE,
         FailureCause.ERROR,
@@ -117,7 +117,7 @@ async def test_every_executor_failure_becomes_report() -> None:
 
 @virtual_time
 async def test_slow_cleanup_does_not_delay_other_reports() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     gone, forget = asyncio.Event(), executor.clean_up
 
     async def forget_slowly(ref: AttemptRef) -> None:
@@ -126,13 +126,13 @@ async def test_slow_cleanup_does_not_delay_other_reports() -> None:
         await forget(ref)
 
     executor.clean_up = forget_slowly  # type: ignore[method-assign]
-    async with WorkerHarness(owner, executor, SITE):
+    async with WorkerHarness(scheduler, executor, SITE):
         for n in range(2):
-            await dispatch_and_grant(owner, n)
+            await dispatch_and_grant(scheduler, n)
             async with asyncio.timeout(1):  # Shorter than the resend interval.
-                report = await owner.next_report()
+                report = await scheduler.next_report()
             assert report.n == n
-            await owner.send_receipts(report)
+            await scheduler.send_receipts(report)
             await asyncio.sleep(0.1)
         gone.set()
-        await executor.wait_until(lambda: len(executor.forgotten) == 2)
+        await executor.wait_until(lambda: len(executor.cleaned_up) == 2)

@@ -23,89 +23,89 @@ from warrener.messages.reports import ClaimBatch
 
 @virtual_time
 async def test_forged_or_invalid_dispatch_is_dead_lettered_and_not_run() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
-    await owner.broker.declare([topology.DEAD_LETTER_QUEUE])
-    dead_letters = await owner.broker.subscribe([topology.DEAD_LETTER_QUEUE], prefetch=10)
-    async with WorkerHarness(owner, executor, SITE):
-        await owner.send_dispatches(owner.make_dispatch(), signature="00" * 64)
-        await owner.send_dispatches(owner.make_dispatch(), signature="")
-        await owner.send_dispatches(owner.make_dispatch(kind=TaskKind.ENV))
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    await scheduler.broker.declare([topology.DEAD_LETTER_QUEUE])
+    dead_letters = await scheduler.broker.subscribe([topology.DEAD_LETTER_QUEUE], prefetch=10)
+    async with WorkerHarness(scheduler, executor, SITE):
+        await scheduler.send_dispatches(scheduler.make_dispatch(), signature="00" * 64)
+        await scheduler.send_dispatches(scheduler.make_dispatch(), signature="")
+        await scheduler.send_dispatches(scheduler.make_dispatch(kind=TaskKind.ENV))
         found = []
         while len(found) < 3:
             found += await dead_letters.receive(10)
     assert not executor.started
-    assert owner.has_no_message(ClaimBatch)
+    assert scheduler.has_no_message(ClaimBatch)
     assert [delivery.headers["origin_routing_key"] for delivery in found] == ["job"] * 3
     assert "not signed by a scheduler of this installation" in found[0].headers["reason"]
     assert {delivery.headers["origin_kind"] for delivery in found} == {"dispatches/1"}
-    assert not len(owner.get_queue("dispatches.job"))
+    assert not len(scheduler.get_queue("dispatches.job"))
 
 
 @virtual_time
 async def test_full_worker_leaves_dispatches_in_queue() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
-    async with WorkerHarness(owner, executor, SITE):
-        ones = [await dispatch_and_grant(owner, 0), await dispatch_and_grant(owner, 1)]
+    async with WorkerHarness(scheduler, executor, SITE):
+        ones = [await dispatch_and_grant(scheduler, 0), await dispatch_and_grant(scheduler, 1)]
         for n in (2, 3, 4):
-            await owner.send_dispatches(owner.make_dispatch(n))
+            await scheduler.send_dispatches(scheduler.make_dispatch(n))
         await asyncio.sleep(0.2)
-        other = await owner.broker.subscribe([topology.get_dispatch_queue("job")], prefetch=10)
+        other = await scheduler.broker.subscribe([topology.get_dispatch_queue("job")], prefetch=10)
         assert len(await other.receive(10)) == 3
         await other.close()
-        assert owner.has_no_message(ClaimBatch)
-        await owner.stop(ones[0].claims[0], "revoked")
-        claims = await owner.next_claims()
+        assert scheduler.has_no_message(ClaimBatch)
+        await scheduler.stop(ones[0].claims[0], "revoked")
+        claims = await scheduler.next_claims()
         assert claims.claims[0].n == 2
 
 
 @virtual_time
 async def test_multi_slot_dispatch_waits_for_and_occupies_its_slots() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
-    async with WorkerHarness(owner, executor, SITE, slots=4):
-        await dispatch_and_grant(owner, 0, slots=3)
-        assert (await owner.next_heartbeat(lambda beat: bool(beat.attempts))).free == 1
-        await owner.send_dispatches(owner.make_dispatch(1, slots=9))
+    async with WorkerHarness(scheduler, executor, SITE, slots=4):
+        await dispatch_and_grant(scheduler, 0, slots=3)
+        assert (await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))).free == 1
+        await scheduler.send_dispatches(scheduler.make_dispatch(1, slots=9))
         await asyncio.sleep(1)
-        assert owner.has_no_message(ClaimBatch)
+        assert scheduler.has_no_message(ClaimBatch)
 
 
 @virtual_time
 async def test_multi_slot_dispatch_is_rarely_requeued_and_claimed_once_it_fits() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
-    async with WorkerHarness(owner, executor, SITE, slots=4) as instance:
-        ones = await dispatch_and_grant(owner, 0, slots=3)
+    async with WorkerHarness(scheduler, executor, SITE, slots=4) as instance:
+        ones = await dispatch_and_grant(scheduler, 0, slots=3)
         await executor.wait_until(lambda: bool(executor.started))
-        returns = counted_returns(instance)
-        await owner.send_dispatches(owner.make_dispatch(1, slots=4))
+        returns = record_requeues(instance)
+        await scheduler.send_dispatches(scheduler.make_dispatch(1, slots=4))
         await asyncio.sleep(22)
         assert 1 <= len(returns) <= 5
-        await owner.stop(ones.claims[0], "revoked")
+        await scheduler.stop(ones.claims[0], "revoked")
         freed_s = now_s()
-        assert [claim.n for claim in (await owner.next_claims()).claims] == [1]
+        assert [claim.n for claim in (await scheduler.next_claims()).claims] == [1]
         assert now_s() == freed_s
 
 
 @virtual_time
 async def test_small_dispatch_is_claimed_once_other_worker_takes_large_one() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
-    async with WorkerHarness(owner, executor, SITE, slots=4):
-        await dispatch_and_grant(owner, 0, slots=3)
-        await owner.send_dispatches(owner.make_dispatch(1, slots=4))
-        await owner.send_dispatches(owner.make_dispatch(2))
+    async with WorkerHarness(scheduler, executor, SITE, slots=4):
+        await dispatch_and_grant(scheduler, 0, slots=3)
+        await scheduler.send_dispatches(scheduler.make_dispatch(1, slots=4))
+        await scheduler.send_dispatches(scheduler.make_dispatch(2))
         await asyncio.sleep(1)
-        other = await owner.broker.subscribe([topology.get_dispatch_queue("job")], prefetch=10)
+        other = await scheduler.broker.subscribe([topology.get_dispatch_queue("job")], prefetch=10)
         [heavy] = await other.receive(1)
         await other.ack([heavy])
         await other.close()
         async with asyncio.timeout(10):
-            assert [claim.n for claim in (await owner.next_claims()).claims] == [2]
+            assert [claim.n for claim in (await scheduler.next_claims()).claims] == [2]
 
 
-def counted_returns(instance: WorkerHarness) -> list[int]:
+def record_requeues(instance: WorkerHarness) -> list[int]:
     """Return a list that records the number of deliveries each time this worker requeues some."""
     subscription, returns = instance.service._consumer._subscription, list[int]()
     assert subscription is not None

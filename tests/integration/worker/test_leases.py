@@ -25,37 +25,37 @@ from warrener.worker.executor import Assignment
 
 @virtual_time
 async def test_heartbeats_list_attempts_and_responses_extend_leases() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
-    async with WorkerHarness(owner, executor, SITE):
-        claims = await dispatch_and_grant(owner)
+    async with WorkerHarness(scheduler, executor, SITE):
+        claims = await dispatch_and_grant(scheduler)
         while now_s() < 100:
-            beat = await owner.next_heartbeat(lambda beat: bool(beat.attempts))
-            assert beat.attempts[0].token == owner.make_token(claims.claims[0])
+            beat = await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))
+            assert beat.attempts[0].token == scheduler.make_token(claims.claims[0])
             assert beat.free == 1
             sent_s = now_s()
-            await owner.extend(beat)
+            await scheduler.extend(beat)
             await executor.wait_until(functools.partial(_extended, executor, sent_s + 30))
         assert not executor.stopped
-        await owner.stop(claims.claims[0], "cancelled")
-        assert (await owner.next_report()).outcome is AttemptOutcome.CANCELLED
+        await scheduler.stop(claims.claims[0], "cancelled")
+        assert (await scheduler.next_report()).outcome is AttemptOutcome.CANCELLED
 
 
 @virtual_time
 async def test_heartbeats_and_report_include_progress() -> None:
-    owner, executor, over = await start_fake_scheduler(), ScriptedExecutor(), asyncio.Event()
+    scheduler, executor, over = await start_fake_scheduler(), ScriptedExecutor(), asyncio.Event()
 
     async def half(assignment: Assignment) -> None:
         assignment.progress = update_progress(None, 0.5, "half", 0.0)
         await over.wait()
 
     executor.actions[0] = half
-    async with WorkerHarness(owner, executor, SITE):
-        await dispatch_and_grant(owner)
-        beat = await owner.next_heartbeat(lambda beat: any(held.progress for held in beat.attempts))
+    async with WorkerHarness(scheduler, executor, SITE):
+        await dispatch_and_grant(scheduler)
+        beat = await scheduler.next_heartbeat(lambda beat: any(held.progress for held in beat.attempts))
         assert beat.attempts[0].progress == ProgressReport(fraction=0.5, message="half")
         over.set()
-        assert (await owner.next_report()).progress == ProgressReport(fraction=0.5, message="half")
+        assert (await scheduler.next_report()).progress == ProgressReport(fraction=0.5, message="half")
 
 
 def _extended(executor: ScriptedExecutor, until_s: float) -> bool:
@@ -64,36 +64,36 @@ def _extended(executor: ScriptedExecutor, until_s: float) -> bool:
 
 @virtual_time
 async def test_attempt_stops_unreported_before_unextended_lease_expires() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
-    async with WorkerHarness(owner, executor, SITE):
-        claims = await dispatch_and_grant(owner)
+    async with WorkerHarness(scheduler, executor, SITE):
+        claims = await dispatch_and_grant(scheduler)
         began_s = now_s()
-        await executor.wait_until(lambda: bool(executor.forgotten))
+        await executor.wait_until(lambda: bool(executor.cleaned_up))
         assert executor.stopped == [(claims.claims[0].ref, "revoked")]
         assert 24 <= now_s() - began_s <= 25.1
-        await owner.next_heartbeat(lambda beat: bool(beat.attempts))
-        beat = await owner.next_heartbeat(lambda beat: not beat.attempts)
+        await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))
+        beat = await scheduler.next_heartbeat(lambda beat: not beat.attempts)
         assert beat.free == 2
-    assert owner.has_no_message(ReportBatch)
+    assert scheduler.has_no_message(ReportBatch)
 
 
 @virtual_time
 async def test_lease_expires_while_host_is_suspended() -> None:
-    owner, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
+    scheduler, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
     executor.actions[0] = run_forever
-    async with WorkerHarness(owner, executor, SITE, clock=clock):
-        await dispatch_and_grant(owner)
+    async with WorkerHarness(scheduler, executor, SITE, clock=clock):
+        await dispatch_and_grant(scheduler)
         await executor.wait_until(lambda: bool(executor.started))
         clock.ahead_s = 3600
         woken_s = now_s()
-        await executor.wait_until(lambda: bool(executor.stopped) or bool(executor.forgotten))
+        await executor.wait_until(lambda: bool(executor.stopped) or bool(executor.cleaned_up))
         assert now_s() - woken_s <= 1.1
 
 
 @virtual_time
 async def test_attempt_that_succeeded_during_host_suspend_is_reported() -> None:
-    owner, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
+    scheduler, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
 
     async def ends_unheard(_assignment: Assignment) -> str:
         with suppress(asyncio.CancelledError):
@@ -101,16 +101,16 @@ async def test_attempt_that_succeeded_during_host_suspend_is_reported() -> None:
         return "done"
 
     executor.actions[0] = ends_unheard
-    async with WorkerHarness(owner, executor, SITE, clock=clock):
-        await dispatch_and_grant(owner)
+    async with WorkerHarness(scheduler, executor, SITE, clock=clock):
+        await dispatch_and_grant(scheduler)
         await executor.wait_until(lambda: bool(executor.started))
         clock.ahead_s = 3600
-        assert (await owner.next_report()).output == "done"
+        assert (await scheduler.next_report()).output == "done"
 
 
 @virtual_time
 async def test_attempt_with_on_lost_hold_continues_after_lease_expires() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
     async def wait(_assignment: Assignment) -> str:
@@ -118,20 +118,20 @@ async def test_attempt_with_on_lost_hold_continues_after_lease_expires() -> None
         return "done"
 
     executor.actions[0] = wait
-    async with WorkerHarness(owner, executor, SITE):
-        await dispatch_and_grant(owner, on_lost="hold")
+    async with WorkerHarness(scheduler, executor, SITE):
+        await dispatch_and_grant(scheduler, on_lost="hold")
         await asyncio.sleep(100)
         gate.set()
-        assert (await owner.next_report()).output == "done"
+        assert (await scheduler.next_report()).output == "done"
 
 
 @virtual_time
 async def test_heartbeat_request_is_answered_immediately() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
-    async with WorkerHarness(owner, executor, SITE, load=lambda: 0.5):
-        asked_s = now_s()
-        await owner.request_heartbeats()
-        beat = await owner.next_heartbeat()
-        assert now_s() == asked_s
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    async with WorkerHarness(scheduler, executor, SITE, load=lambda: 0.5):
+        requested_s = now_s()
+        await scheduler.request_heartbeats()
+        beat = await scheduler.next_heartbeat()
+        assert now_s() == requested_s
         assert (beat.worker, beat.state, beat.slots, beat.free, beat.load) == ("w1", "up", 2, 2, 0.5)
-    assert (await owner.next_heartbeat(lambda beat: beat.state == "leaving")).instance_id == beat.instance_id
+    assert (await scheduler.next_heartbeat(lambda beat: beat.state == "leaving")).instance_id == beat.instance_id

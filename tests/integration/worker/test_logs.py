@@ -20,17 +20,17 @@ from warrener.messages.reports import LogBatch, ReportBatch
 from warrener.worker.executor import Assignment
 
 
-async def chat(assignment: Assignment) -> None:
+async def write_long_log(assignment: Assignment) -> None:
     assignment.log("stdout", "one\n")
     assignment.log("stderr", "two\0\n")
     assignment.log("stdout", "x" * 2_000_000)
     assignment.log("stderr", "the reason")
 
 
-async def printed_before_the_report(owner: FakeScheduler) -> dict[str, str]:
+async def collect_log_until_report(scheduler: FakeScheduler) -> dict[str, str]:
     """Wait for a report, and return the log text received so far, per stream and combined."""
-    await wait_until(lambda: not owner.has_no_message(ReportBatch))
-    chunks = [chunk for logs in drained(owner.received[LogBatch]) for chunk in logs.chunks]
+    await wait_until(lambda: not scheduler.has_no_message(ReportBatch))
+    chunks = [chunk for logs in drained(scheduler.received[LogBatch]) for chunk in logs.chunks]
     text, at = {"stdout": "", "stderr": "", "both": ""}, 0
     for chunk in sorted({(chunk.at, chunk.stream, chunk.offset, chunk.text) for chunk in chunks}):
         assert (chunk[0], chunk[2]) == (at, len(text[chunk[1]]))
@@ -46,12 +46,12 @@ def drained(queue: asyncio.Queue[Any]) -> list[Any]:
 
 @virtual_time
 async def test_head_and_tail_of_log_arrive_before_report() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
-    executor.actions[0] = chat
-    async with WorkerHarness(owner, executor, SITE):
-        await dispatch_and_grant(owner)
-        text = await printed_before_the_report(owner)
-        await owner.send_receipts(await owner.next_report())
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = write_long_log
+    async with WorkerHarness(scheduler, executor, SITE):
+        await dispatch_and_grant(scheduler)
+        text = await collect_log_until_report(scheduler)
+        await scheduler.send_receipts(await scheduler.next_report())
     assert text["stderr"] == "two\N{REPLACEMENT CHARACTER}\nthe reason"
     assert text["both"].startswith("one\ntwo\N{REPLACEMENT CHARACTER}\nxxx")
     assert text["both"].endswith("xxxthe reason")
@@ -62,17 +62,17 @@ async def test_head_and_tail_of_log_arrive_before_report() -> None:
 
 @virtual_time
 async def test_log_of_direct_call_arrives_before_report() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
 
     async def report(assignment: Assignment) -> None:
         assignment.log("stdout", f"I am {assignment.dispatch.n}")
 
     executor.actions = {0: report, 1: report}
-    async with WorkerHarness(owner, executor, SITE):
-        dispatches = [owner.make_dispatch(n, kind=TaskKind.CALL, app="app") for n in range(3)]
-        await owner.send_dispatches(*dispatches, task_queue="call.app", claim=False)
-        await owner.next_reports()
-        chunks = [chunk for logs in drained(owner.received[LogBatch]) for chunk in logs.chunks]
+    async with WorkerHarness(scheduler, executor, SITE):
+        dispatches = [scheduler.make_dispatch(n, kind=TaskKind.CALL, app="app") for n in range(3)]
+        await scheduler.send_dispatches(*dispatches, task_queue="call.app", claim=False)
+        await scheduler.next_reports()
+        chunks = [chunk for logs in drained(scheduler.received[LogBatch]) for chunk in logs.chunks]
     assert [(chunk.text, chunk.token) for chunk in chunks] == [
         ("I am 0", dispatches[0].token),
         ("I am 1", dispatches[1].token),
@@ -81,13 +81,13 @@ async def test_log_of_direct_call_arrives_before_report() -> None:
 
 @virtual_time
 async def test_log_is_resent_with_report_after_worker_restart() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
-    executor.actions[0] = chat
-    instance = await WorkerHarness(owner, executor, SITE).__aenter__()
-    await dispatch_and_grant(owner)
-    await printed_before_the_report(owner)
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = write_long_log
+    instance = await WorkerHarness(scheduler, executor, SITE).__aenter__()
+    await dispatch_and_grant(scheduler)
+    await collect_log_until_report(scheduler)
     await instance.kill()
-    drained(owner.received[ReportBatch])
-    async with WorkerHarness(owner, ScriptedExecutor(), SITE, spool=instance.spool):
-        again = await printed_before_the_report(owner)
+    drained(scheduler.received[ReportBatch])
+    async with WorkerHarness(scheduler, ScriptedExecutor(), SITE, spool=instance.spool):
+        again = await collect_log_until_report(scheduler)
     assert again["stderr"].endswith("the reason")

@@ -31,93 +31,93 @@ from warrener.worker.persistence.spool import DirectorySpool
 
 @virtual_time
 async def test_restarted_worker_resends_spool_with_old_instance_id() -> None:
-    owner, executor, spool = await start_fake_scheduler(), ScriptedExecutor(), MemorySpool()
-    instance = WorkerHarness(owner, executor, SITE, spool=spool)
+    scheduler, executor, spool = await start_fake_scheduler(), ScriptedExecutor(), MemorySpool()
+    instance = WorkerHarness(scheduler, executor, SITE, spool=spool)
     await instance.__aenter__()
-    await dispatch_and_grant(owner)
-    first = await owner.next_reports()
+    await dispatch_and_grant(scheduler)
+    first = await scheduler.next_reports()
     await instance.kill()
     assert spool.entries
-    async with WorkerHarness(owner, executor, SITE, spool=spool) as second:
-        again = await owner.next_reports()
+    async with WorkerHarness(scheduler, executor, SITE, spool=spool) as second:
+        again = await scheduler.next_reports()
         assert again == first
         assert again.instance_id != second.service.identity.instance_id
-        assert (await owner.next_heartbeat(lambda beat: bool(beat.attempts))).attempts[0].token == first.reports[
+        assert (await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))).attempts[0].token == first.reports[
             0
         ].token
         # A receipt for the earlier instance is accepted too.
-        await owner.send_receipts(first.reports[0], instance_id=first.instance_id)
-        await executor.wait_until(lambda: executor.forgotten == [first.reports[0].ref])
+        await scheduler.send_receipts(first.reports[0], instance_id=first.instance_id)
+        await executor.wait_until(lambda: executor.cleaned_up == [first.reports[0].ref])
     assert not spool.entries
     assert len(executor.started) == 1
 
 
 @virtual_time
 async def test_restarted_worker_recovers_attempts_of_previous_instance() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
     async def wait(_assignment: Assignment) -> str:
         await gate.wait()
         return "joined"
 
-    dispatch = owner.make_dispatch()
-    token = owner.make_token(dispatch, "old")
+    dispatch = scheduler.make_dispatch()
+    token = scheduler.make_token(dispatch, "old")
     executor.actions[0] = wait
     executor.recoverable = [Assignment(dispatch, SITE, token, InstanceId("old"), now_s() - 5, lambda *_: None)]
-    async with WorkerHarness(owner, executor, SITE):
-        await owner.request_heartbeats()
-        beat = await owner.next_heartbeat()
+    async with WorkerHarness(scheduler, executor, SITE):
+        await scheduler.request_heartbeats()
+        beat = await scheduler.next_heartbeat()
         assert (beat.attempts[0].token, beat.free) == (token, 1)
-        await owner.extend(beat)
+        await scheduler.extend(beat)
         await asyncio.sleep(20)  # Longer than both the old lease and the time allowed for reattaching.
         gate.set()
-        reports = await owner.next_reports()
+        reports = await scheduler.next_reports()
         assert (reports.instance_id, reports.reports[0].token, reports.reports[0].output) == ("old", token, "joined")
 
 
 @virtual_time
 async def test_job_keeps_running_when_worker_stops() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
-    async with WorkerHarness(owner, executor, SITE):
-        claims = await dispatch_and_grant(owner)
+    async with WorkerHarness(scheduler, executor, SITE):
+        claims = await dispatch_and_grant(scheduler)
         await executor.wait_until(lambda: bool(executor.started))
         stopped_s = now_s()
     assert executor.stopped == [(claims.claims[0].ref, None)]
     assert now_s() == stopped_s
-    leaving = await owner.next_heartbeat(lambda beat: beat.state == "leaving")
+    leaving = await scheduler.next_heartbeat(lambda beat: beat.state == "leaving")
     assert [held.n for held in leaving.attempts] == [0]
 
 
 @virtual_time
 async def test_non_job_task_can_finish_within_grace_period_and_is_reported() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.ENV)
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.ENV)
 
     async def wait(_assignment: Assignment) -> str:
         await asyncio.sleep(3)
         return "built"
 
     executor.actions = {0: wait, 1: run_forever}
-    async with WorkerHarness(owner, executor, SITE, slots=2):
+    async with WorkerHarness(scheduler, executor, SITE, slots=2):
         for n in (0, 1):
-            await owner.send_dispatches(owner.make_dispatch(n, kind=TaskKind.ENV), task_queue="env")
-            await owner.grant(await owner.next_claims())
+            await scheduler.send_dispatches(scheduler.make_dispatch(n, kind=TaskKind.ENV), task_queue="env")
+            await scheduler.grant(await scheduler.next_claims())
         await executor.wait_until(lambda: len(executor.started) == 2)
-        await owner.send_dispatches(owner.make_dispatch(2, kind=TaskKind.ENV), task_queue="env")
-    assert (await owner.next_report()).output == "built"
+        await scheduler.send_dispatches(scheduler.make_dispatch(2, kind=TaskKind.ENV), task_queue="env")
+    assert (await scheduler.next_report()).output == "built"
     assert executor.stopped[0][1] is None
     assert now_s() < 6
-    assert len(owner.get_queue("dispatches.env")) == 1
+    assert len(scheduler.get_queue("dispatches.env")) == 1
 
 
 @virtual_time
 async def test_dispatch_with_pending_claim_is_requeued_when_worker_stops() -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
-    async with WorkerHarness(owner, executor, SITE):
-        await owner.send_dispatches(owner.make_dispatch())
-        await owner.next_claims()
-    assert len(owner.get_queue("dispatches.job")) == 1
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    async with WorkerHarness(scheduler, executor, SITE):
+        await scheduler.send_dispatches(scheduler.make_dispatch())
+        await scheduler.next_claims()
+    assert len(scheduler.get_queue("dispatches.job")) == 1
 
 
 _OF_JOBS = ("worker.inputs-staged", "worker.started", "worker.moved-output")
@@ -130,7 +130,7 @@ def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
     """Each attempt is reported under its grant, still has its dispatch queued, or has a lease that will expire."""
 
     async def main() -> None:
-        owner, spool = await start_fake_scheduler(), MemorySpool()
+        scheduler, spool = await start_fake_scheduler(), MemorySpool()
         executor = ScriptedExecutor(TaskKind.CALL)
         crashed = asyncio.Event()
 
@@ -139,45 +139,47 @@ def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
             crashed.set()
             raise SystemError("killed")
 
-        instance = WorkerHarness(owner, executor, SITE, spool=spool)
+        instance = WorkerHarness(scheduler, executor, SITE, spool=spool)
         await instance.__aenter__()
         crash_points.arm(point, die)
-        once = owner.make_dispatch(0, kind=TaskKind.CALL)
-        await owner.send_dispatches(once, task_queue="call.app")
-        await owner.send_dispatches(
-            owner.make_dispatch(1, kind=TaskKind.CALL, app="app"), task_queue="call.app", claim=False
+        once = scheduler.make_dispatch(0, kind=TaskKind.CALL)
+        await scheduler.send_dispatches(once, task_queue="call.app")
+        await scheduler.send_dispatches(
+            scheduler.make_dispatch(1, kind=TaskKind.CALL, app="app"), task_queue="call.app", claim=False
         )
-        await owner.send_dispatches(owner.make_dispatch(2, kind=TaskKind.CALL), task_queue="call.app", signature="")
-        replies = asyncio.create_task(_reply(owner))
+        await scheduler.send_dispatches(
+            scheduler.make_dispatch(2, kind=TaskKind.CALL), task_queue="call.app", signature=""
+        )
+        replies = asyncio.create_task(_reply(scheduler))
         await crashed.wait()
         crash_points.arm(None)
         await instance.kill()
-        async with WorkerHarness(owner, executor, SITE, spool=spool):
+        async with WorkerHarness(scheduler, executor, SITE, spool=spool):
             await asyncio.sleep(40)
         assert not spool.entries
-        assert not len(owner.get_queue("dispatches.call.app"))
-        assert len(owner.get_queue("dead-letters")) in (1, 2)
+        assert not len(scheduler.get_queue("dispatches.call.app"))
+        assert len(scheduler.get_queue("dead-letters")) in (1, 2)
         replies.cancel()
-        done = {report.n for reports in _reports(owner) for report in reports.reports}
+        done = {report.n for reports in _reports(scheduler) for report in reports.reports}
         # The scheduler requeues an attempt that was granted but did not finish. All other attempts were reported.
         lost = {"worker.granted": 0, "worker.dispatch-acknowledged": 0, "worker.executed": 0}.get(point)
         assert done | {lost} >= {0, 1}
 
-    def _reports(owner: FakeScheduler) -> list[ReportBatch]:
+    def _reports(scheduler: FakeScheduler) -> list[ReportBatch]:
         return stored
 
     stored: list[ReportBatch] = []
 
-    async def _reply(owner: FakeScheduler) -> None:
+    async def _reply(scheduler: FakeScheduler) -> None:
         async def grants() -> None:
             while True:
-                await owner.grant(await owner.next_claims())
+                await scheduler.grant(await scheduler.next_claims())
 
         async def receipts() -> None:
             while True:
-                reports = await owner.next_reports()
+                reports = await scheduler.next_reports()
                 stored.append(reports)
-                await owner.send_receipts(*reports.reports)
+                await scheduler.send_receipts(*reports.reports)
 
         await asyncio.gather(grants(), receipts())
 
@@ -188,14 +190,14 @@ def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
 
 
 async def test_claimed_attempt_has_spool_file_until_receipt(tmp_path: Path) -> None:
-    owner, executor = await start_fake_scheduler(), ScriptedExecutor()
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     site = SiteLayout("s1", tmp_path)
     directory = site.get_spool_dir("w1")  # type: ignore[arg-type]
-    async with WorkerHarness(owner, executor, site, spool=DirectorySpool(directory)):
-        await dispatch_and_grant(owner)
-        report = await owner.next_report()
+    async with WorkerHarness(scheduler, executor, site, spool=DirectorySpool(directory)):
+        await dispatch_and_grant(scheduler)
+        report = await scheduler.next_report()
         assert [path.name for path in directory.glob("*.json")] == [f"{report.run}-0-1.json"]
-        await owner.send_receipts(report)
-        await executor.wait_until(lambda: bool(executor.forgotten))
+        await scheduler.send_receipts(report)
+        await executor.wait_until(lambda: bool(executor.cleaned_up))
         assert not list(directory.glob("*.json"))
-    await owner.close()
+    await scheduler.close()

@@ -24,7 +24,7 @@ from typing import Any
 from tests.support.history.log import HistoryEntry, read_entries
 from tests.support.history.report import CampaignReport
 
-_POISON = 3
+_POISON_ATTEMPTS = 3
 """The number of attempts that a task must have had before it may be quarantined as a poison task."""
 
 FINAL = frozenset({"succeeded", "failed", "cancelled", "expired", "upstream_failed", "skipped"})
@@ -36,12 +36,12 @@ def check_history(path: Path) -> CampaignReport:
     for entry in read_entries(path):
         checker.handle_entry(entry)
     checker.conclude()
-    return checker.verdict
+    return checker.report
 
 
 class _HistoryChecker:
     def __init__(self) -> None:
-        self.verdict = CampaignReport()
+        self.report = CampaignReport()
         self._expected: dict[str, list[str]] = {}
         self._runs: dict[str, set[str]] = defaultdict(set)
         self._starts: Counter[tuple[str, str, str, int]] = Counter()
@@ -52,7 +52,7 @@ class _HistoryChecker:
         self._ended: dict[tuple[str, str, int], tuple[str, float]] = {}
         self._restarts: dict[str, list[float]] = defaultdict(list)
         self._forbids_retries = self._by_events = False
-        self._over = False
+        self._has_ended = False
         self._first_s: float | None = None
 
     def handle_entry(self, entry: HistoryEntry) -> None:
@@ -63,7 +63,7 @@ class _HistoryChecker:
             handler(entry)
 
     def _on_campaign(self, entry: HistoryEntry) -> None:
-        self.verdict.campaign, self.verdict.seed = entry["name"], entry["seed"]
+        self.report.campaign, self.report.seed = entry["name"], entry["seed"]
         self._forbids_retries = entry.get("single", False)
         self._by_events = entry.get("witness") == "events"
 
@@ -87,41 +87,41 @@ class _HistoryChecker:
         self._reported_states[entry["key"]].add(entry["state"])
 
     def _on_over(self, entry: HistoryEntry) -> None:
-        self.verdict.trials += entry.get("trials", 1)
+        self.report.trials += entry.get("trials", 1)
 
     def _on_counted(self, entry: HistoryEntry) -> None:
-        self.verdict.counts.update(entry["names"])
+        self.report.counts.update(entry["names"])
 
     def _on_wrong(self, entry: HistoryEntry) -> None:
-        self.verdict.violations[entry.get("kind", "unexpected")].append(entry["text"])
+        self.report.violations[entry.get("kind", "unexpected")].append(entry["text"])
 
     def _on_stored(self, entry: HistoryEntry) -> None:
         self._stored[entry["run"]] = entry
 
     def _on_strays(self, entry: HistoryEntry) -> None:
-        self.verdict.stale_reports = entry["count"]
+        self.report.stale_reports = entry["count"]
 
     def _on_ended(self, entry: HistoryEntry) -> None:
-        self._over = True
-        self.verdict.seconds = entry["at"] - (self._first_s or 0.0)
+        self._has_ended = True
+        self.report.seconds = entry["at"] - (self._first_s or 0.0)
 
     def _on_figure(self, entry: HistoryEntry) -> None:
         name, value, limit = entry["name"], entry["value"], entry.get("limit")
         about = f"{name} of {entry.get('target', '?')}"
         if limit is not None:
-            self.verdict.limits[name] = limit
+            self.report.limits[name] = limit
         if value is None:
-            self.verdict.violations["late"].append(f"{about}: never seen")
+            self.report.violations["late"].append(f"{about}: never seen")
             return
-        self.verdict.metrics[name].append(value)
+        self.report.metrics[name].append(value)
         if limit is not None and value > limit:
-            self.verdict.violations["late"].append(f"{about}: {value:g}, at most {limit:g}")
+            self.report.violations["late"].append(f"{about}: {value:g}, at most {limit:g}")
 
     def conclude(self) -> None:
-        found = self.verdict.violations
-        if not self._over:
+        found = self.report.violations
+        if not self._has_ended:
             found["unexpected"].append("the history has no end: the campaign was stopped, and nothing was audited")
-        self.verdict.runs = len(self._runs)
+        self.report.runs = len(self._runs)
         for key, expected in self._expected.items():
             runs = self._runs.get(key, set())
             if not runs:
@@ -135,7 +135,7 @@ class _HistoryChecker:
         for (kind, run, task, attempt), times in self._starts.items():
             if kind == "job" and times > 1:
                 found["doubled"].append(f"attempt {run}/{task}/{attempt} started {times} times")
-        self.verdict.ends.update(self._ends.values())
+        self.report.final_states.update(self._ends.values())
         self._count_overlaps()
 
     def _count_overlaps(self) -> None:
@@ -143,13 +143,13 @@ class _HistoryChecker:
             if not attempt:
                 continue  # A function call does not know its attempt number.
             began_s, next_s = (self._began.get((run, task, one)) for one in (attempt, attempt + 1))
-            self.verdict.overlapped += next_s is not None and next_s < ended_s
-            self.verdict.recovered += began_s is not None and any(
+            self.report.overlapped += next_s is not None and next_s < ended_s
+            self.report.recovered += began_s is not None and any(
                 began_s < again_s < ended_s for again_s in self._restarts[host]
             )
 
     def _check_events(self, key: str, runs: set[str], expected: list[str]) -> None:
-        found, ends = self.verdict.violations, sorted(self._reported_states[key])
+        found, ends = self.report.violations, sorted(self._reported_states[key])
         if runs and not ends:
             found["lost"].append(f"{key}: run {min(runs)} was accepted and never ended")
         elif len(ends) > 1:
@@ -160,13 +160,13 @@ class _HistoryChecker:
     def _check_end(self, key: str, run: str, state: str, expected: list[str]) -> None:
         if self._ends.setdefault(run, state) != state:
             message = f"{key}: a client heard that run {run} is {self._ends[run]}, and the store has {state}"
-            self.verdict.violations["unexpected"].append(message)
+            self.report.violations["unexpected"].append(message)
         elif state not in expected:
             wanted = " or ".join(expected)
-            self.verdict.violations["unexpected"].append(f"{key}: run {run} is {state}; it should be {wanted}")
+            self.report.violations["unexpected"].append(f"{key}: run {run} is {state}; it should be {wanted}")
 
     def _check_run(self, key: str, run: str, expected: list[str]) -> None:
-        found, row = self.verdict.violations, self._stored.get(run)
+        found, row = self.report.violations, self._stored.get(run)
         if row is None:
             found["lost"].append(f"{key}: run {run} was accepted and is not in the store")
             return
@@ -174,8 +174,8 @@ class _HistoryChecker:
             tasks = "; ".join(f"{name} {state}" for name, _, state, *_ in row["tasks"][:4]) or "not taken up"
             found["lost"].append(f"{key}: run {run} is {row['state']}: {tasks}")
             return
-        poisoned = [task for task in row["tasks"] if task[5] == "poison" and task[3] >= _POISON]
-        self.verdict.poisoned += len(poisoned)
+        poisoned = [task for task in row["tasks"] if task[5] == "poison" and task[3] >= _POISON_ATTEMPTS]
+        self.report.poisoned += len(poisoned)
         self._check_end(key, run, row["state"], [*expected, "failed"] if poisoned else expected)
         for task in row["tasks"]:
             self._check_task(run, task, row["n"])
@@ -184,11 +184,11 @@ class _HistoryChecker:
             found["lost"].append(f"{key}: run {run} does not have the added task {min(missing)}")
 
     def _check_task(self, run: str, task: list[Any], n: int) -> None:
-        found = self.verdict.violations
+        found = self.report.violations
         # `unclaimed` holds the number of attempts that no worker claimed.
         name, kind, state, attempt, output, _, *unclaimed = task
-        self.verdict.tasks += 1
-        self.verdict.requeued += attempt > 1
+        self.report.tasks += 1
+        self.report.requeued += attempt > 1
         is_repeated = (
             attempt - sum(unclaimed) > 1 or self._starts["call", run, name, 0] > 1
         )  # Direct calls need no claim, so their starts are counted instead.

@@ -95,14 +95,14 @@ class HistoryLog:
         self.mails += [json.loads(line) for line in text.split(b"\n") if b'"what":"mail"' in line]
         return found
 
-    async def wait_for_starts(self, starts: int, *, within_s: float = 60.0) -> None:
+    async def wait_for_starts(self, starts: int, *, timeout_s: float = 60.0) -> None:
         """Wait until a total of `starts` jobs and calls have started, or raise `TimeoutError`."""
 
-        def there() -> bool:
+        def has_enough_starts() -> bool:
             self.poll()
             return len(self.starts) >= starts
 
-        await wait_until(there, timeout_s=within_s)
+        await wait_until(has_enough_starts, timeout_s=timeout_s)
 
     async def wait_for_more_starts(self, starts: int) -> None:
         """Wait until another `starts` jobs and calls have started."""

@@ -24,7 +24,7 @@ class CampaignReport:
     trials: int = 0
     requeued: int = 0
     """The number of tasks that needed more than one attempt. If it is zero, the campaign did not exercise recovery."""
-    ends: Counter[str] = field(default_factory=Counter)
+    final_states: Counter[str] = field(default_factory=Counter)
     """The number of runs in each final state."""
     recovered: int = 0
     """The number of jobs that kept running when their worker was killed, and finished in the same attempt."""
@@ -45,7 +45,7 @@ class CampaignReport:
 
     @property
     def failures(self) -> int:
-        return sum(len(some) for some in self.violations.values())
+        return sum(len(values) for values in self.violations.values())
 
     @property
     def bound(self) -> float | None:
@@ -55,28 +55,28 @@ class CampaignReport:
     @property
     def messages(self) -> list[str]:
         """One message for each violation."""
-        return [f"{kind}: {sentence}" for kind, some in self.violations.items() for sentence in some]
+        return [f"{kind}: {message}" for kind, values in self.violations.items() for message in values]
 
     def to_dict(self) -> dict[str, Any]:
         """Return the report as a dictionary for the JSON output."""
         metrics = {
             name: {
-                "n": len(some),
-                "p50": _get_quantile(some, 0.5),
-                "max": _get_quantile(some, 1.0),
+                "n": len(values),
+                "p50": _get_quantile(values, 0.5),
+                "max": _get_quantile(values, 1.0),
                 "limit": self.limits.get(name),
             }
-            for name, some in self.metrics.items()
+            for name, values in self.metrics.items()
         }
         return {
             "campaign": self.campaign,
             "seed": self.seed,
             "trials": self.trials,
-            **{kind: len(some) for kind, some in self.violations.items()},
+            **{kind: len(values) for kind, values in self.violations.items()},
             **({"counts": dict(sorted(self.counts.items()))} if self.counts else {}),
             "bound_95": None if self.bound is None else round(self.bound, 5),
             "runs": self.runs,
-            **{end: self.ends[end] for end in FINAL_STATES},
+            **{end: self.final_states[end] for end in FINAL_STATES},
             "tasks": self.tasks,
             "placed_anew": self.requeued,
             "taken_back": self.recovered,
@@ -90,18 +90,21 @@ class CampaignReport:
     def format_table(self) -> str:
         """Return the report as a human-readable table."""
         bound = "-" if self.bound is None else f"{100 * self.bound:.2g} %"
-        rows = [("trials", f"{self.trials}"), *((kind, f"{len(some)}") for kind, some in self.violations.items())]
+        rows = [("trials", f"{self.trials}"), *((kind, f"{len(values)}") for kind, values in self.violations.items())]
         rows += [("failures below (95 %)", bound), ("runs, tasks", f"{self.runs:,}, {self.tasks:,}")]
-        rows += [("ended as", ", ".join(f"{end} {self.ends[end]:,}" for end in FINAL_STATES))]
+        rows += [("ended as", ", ".join(f"{end} {self.final_states[end]:,}" for end in FINAL_STATES))]
         rows += [("taken back by a new worker", f"{self.recovered:,}")]
         rows += [("tasks placed anew", f"{self.requeued:,}"), ("of which ran on meanwhile", f"{self.overlapped:,}")]
         rows += [("quarantined as poison", f"{self.poisoned:,}")]
         rows += [("late reports, not applied", f"{self.stale_reports:,}")]
         rows += [(name.replace("_", " "), f"{count:,}") for name, count in sorted(self.counts.items())]
-        for name, some in self.metrics.items():
+        for name, values in self.metrics.items():
             limit = f", at most {self.limits[name]:g}" if name in self.limits else ""
             rows.append(
-                (name, f"p50 {_get_quantile(some, 0.5):g}, max {_get_quantile(some, 1.0):g} of {len(some)}{limit}")
+                (
+                    name,
+                    f"p50 {_get_quantile(values, 0.5):g}, max {_get_quantile(values, 1.0):g} of {len(values)}{limit}",
+                )
             )
         rows.append(("seconds", f"{self.seconds:.0f}"))
         width = max(len(name) for name, _ in rows)
@@ -110,11 +113,11 @@ class CampaignReport:
 
     def print_report(self, path: Path) -> int:
         """Print the violations and the table to stderr and one line of JSON to stdout, and return the exit code."""
-        for kind, sentences in self.violations.items():
-            for sentence in sentences[:_MAX_PRINTED]:
-                print(f"{kind}: {sentence}", file=sys.stderr)
-            if len(sentences) > _MAX_PRINTED:
-                print(f"{kind}: and {len(sentences) - _MAX_PRINTED} more; see {path}", file=sys.stderr)
+        for kind, messages in self.violations.items():
+            for message in messages[:_MAX_PRINTED]:
+                print(f"{kind}: {message}", file=sys.stderr)
+            if len(messages) > _MAX_PRINTED:
+                print(f"{kind}: and {len(messages) - _MAX_PRINTED} more; see {path}", file=sys.stderr)
         print(self.format_table(), file=sys.stderr)
         print(json.dumps(self.to_dict()), flush=True)
         return 1 if self.failures else 0

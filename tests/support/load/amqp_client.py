@@ -73,7 +73,7 @@ class AmqpClient:
         self._owners.add(owner or self._owner)
         body = encode(SubmitMessage(owner=owner or self._owner, workflow=workflow, runs=list(requests)))
         loop, reply_s, pause_s = asyncio.get_running_loop(), REPLY_TIMEOUT_S, _INITIAL_BACKOFF_S
-        answers = [self._pending.setdefault(request.key, loop.create_future()) for request in requests]
+        results = [self._pending.setdefault(request.key, loop.create_future()) for request in requests]
         try:
             while True:
                 try:
@@ -83,9 +83,9 @@ class AmqpClient:
                     await asyncio.sleep(pause_s * self._rng.uniform(0.5, 1.5))
                     pause_s = min(2 * pause_s, _MAX_BACKOFF_S)
                     continue
-                _, missing = await asyncio.wait(answers, timeout=reply_s)
+                _, missing = await asyncio.wait(results, timeout=reply_s)
                 if not missing:
-                    return [answer.result() for answer in answers]
+                    return [result.result() for result in results]
                 reply_s = min(2 * reply_s, _MAX_REPLY_TIMEOUT_S)
         finally:
             for request in requests:
@@ -134,10 +134,10 @@ class AmqpClient:
             await subscription.ack(deliveries)
 
     def _on_reply(self, delivery: Delivery) -> None:
-        for answer in decode(delivery.kind, delivery.body, SubmitReply).results:
-            waiting = self._pending.get(answer.key)
+        for result in decode(delivery.kind, delivery.body, SubmitReply).results:
+            waiting = self._pending.get(result.key)
             if waiting is not None and not waiting.done():
-                waiting.set_result(answer)
+                waiting.set_result(result)
 
     def _on_events(self, delivery: Delivery) -> None:
         for event in decode(delivery.kind, delivery.body, EventBatch).events:

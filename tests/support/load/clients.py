@@ -36,18 +36,18 @@ class AmqpLoadClient:
     """A load client that uses AMQP, as an external orchestrator would."""
 
     def __init__(self, orchestrator: AmqpClient) -> None:
-        self._orchestrator = orchestrator
+        self._client = orchestrator
 
     async def submit(self, workflow: WorkflowDict, run: RunSubmission) -> RunId:
-        (answer,) = await self._orchestrator.submit(workflow, [run])
-        if answer.run is None:
-            raise SystemExit(f"{run.key} was refused: {'; '.join(answer.problems)}")
-        return answer.run
+        (result,) = await self._client.submit(workflow, [run])
+        if result.run is None:
+            raise SystemExit(f"{run.key} was refused: {'; '.join(result.problems)}")
+        return result.run
 
     async def cancel(self, run: RunId) -> None:
         while True:
             with suppress(BrokerUnavailableError):
-                return await self._orchestrator.cancel([run])
+                return await self._client.cancel([run])
             await asyncio.sleep(_RETRY_DELAY_S)
 
 

@@ -48,20 +48,20 @@ JOBS_AND_CALLS = {"jobs": 2, "calls": 3}
 class LoadGenerator:
     """Generates run requests. The sequence depends only on the seed, and not on the outcome of the runs."""
 
-    def __init__(self, history: Path | None, rng: Random, shares: LoadMix | None = None, *, name: str = "run") -> None:
+    def __init__(self, history: Path | None, rng: Random, mix: LoadMix | None = None, *, name: str = "run") -> None:
         """Create a generator whose run keys start with `name`. If `history` is `None`, jobs log nothing."""
         self._history, self._rng, self._name = str(history or ""), rng, name
-        self._shares = shares or LoadMix()
+        self._mix = mix or LoadMix()
         self._number = 0
 
     def generate_mixed(self, workflow_kinds: Mapping[str, int] = JOBS_AND_CALLS) -> Iterator[LoadRequest]:
         """Yield runs forever, choosing workflows by weight. Some runs fail, are cancelled, or are submitted twice."""
-        rng, shares = self._rng, self._shares
+        rng, mix = self._rng, self._mix
         while True:
             (workflow_kind,) = rng.choices(list(workflow_kinds), list(workflow_kinds.values()))
-            fails, cancel, twice = (rng.random() < share for share in (shares.fail, shares.cancel, shares.twice))
-            slow_s = _SLOW_CALL_S if workflow_kind == "calls" else shares.slow_s
-            seconds = round(rng.uniform(*slow_s), 1) if rng.random() < shares.slow else 0
+            fails, cancel, twice = (rng.random() < share for share in (mix.fail, mix.cancel, mix.twice))
+            slow_s = _SLOW_CALL_S if workflow_kind == "calls" else mix.slow_s
+            seconds = round(rng.uniform(*slow_s), 1) if rng.random() < mix.slow else 0
             request = self.make_request(workflow_kind, seconds, fails=fails and workflow_kind != "calls")
             expected = (*request.expected, "cancelled") if cancel else request.expected
             yield replace(request, expected=expected, cancel=cancel, twice=twice)

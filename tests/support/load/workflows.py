@@ -250,21 +250,21 @@ def _environment_and_file() -> WorkflowDict:
     return {"python": {"env": {"requirements": []}}, "file": {"stage": [{"from": source, "to": "data/file"}]}}
 
 
-def _two_jobs(history: str, before: str = "", **within: Any) -> dict[str, Any]:
+def _two_jobs(history: str, before: str = "", **job_fields: Any) -> dict[str, Any]:
     return {
-        "first": _make_job(history, before + _RESULT, **within),
-        "second": {"needs": ["first"], **_make_last_job(history, **within)},
+        "first": _make_job(history, before + _RESULT, **job_fields),
+        "second": {"needs": ["first"], **_make_last_job(history, **job_fields)},
     }
 
 
-def _make_last_job(history: str, before: str = "", **within: Any) -> dict[str, Any]:
+def _make_last_job(history: str, before: str = "", **job_fields: Any) -> dict[str, Any]:
     """Return a job whose duration and exit code come from the run's parameters."""
-    return _make_job(history, before + _LONG + _RESULT + 'exit "$CODE"', **within)
+    return _make_job(history, before + _LONG + _RESULT + 'exit "$CODE"', **job_fields)
 
 
-def _make_job(history: str, script: str, env: dict[str, str] | None = None, **within: Any) -> dict[str, Any]:
+def _make_job(history: str, script: str, env: dict[str, str] | None = None, **job_fields: Any) -> dict[str, Any]:
     known = {"HISTORY": history, "LONG": "{{ params.seconds }}", "CODE": "{{ params.code }}"}
-    return {"job": {**within, "shell": SHELL_PREAMBLE + script, "env": known | (env or {})}}
+    return {"job": {**job_fields, "shell": SHELL_PREAMBLE + script, "env": known | (env or {})}}
 
 
 def _make_plain_call(n: int) -> dict[str, Any]:

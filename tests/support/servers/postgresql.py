@@ -135,12 +135,12 @@ class PostgreSQLServer:
             _find_binary("initdb"), "-D", self._data, "-U", USER, f"--pwfile={password}", "--auth=scram-sha-256",
             "--encoding=UTF8", "--locale=C", "--no-sync", "--no-instructions",
         ]  # fmt: skip
-        maker = ManagedProcess.start(
+        initdb = ManagedProcess.start(
             "initdb", command, log=self.directory / "initdb.log", cwd=self.directory, user=self._user
         )
-        maker.wait_until(lambda: not maker.running)
-        if maker.returncode != 0:
-            text = maker.log.read_text(errors="replace").strip()
+        initdb.wait_until(lambda: not initdb.running)
+        if initdb.returncode != 0:
+            text = initdb.log.read_text(errors="replace").strip()
             raise ServerError(f"initdb failed in {self.directory} (can {self._user} reach that folder?): {text}")
         with (self._data / "pg_hba.conf").open("a") as rules:
             rules.write("host all all samenet scram-sha-256\n")  # Allow clients on other virtual hosts.

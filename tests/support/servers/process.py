@@ -229,11 +229,11 @@ def list_descendants(pid: int) -> list[int]:
                 parent = int((entry / "stat").read_text(errors="replace").rpartition(")")[2].split()[1])
                 parents.setdefault(parent, []).append(int(entry.name))
     found: list[int] = []
-    fringe = [pid]
-    while fringe:
-        children = parents.get(fringe.pop(), [])
+    pending = [pid]
+    while pending:
+        children = parents.get(pending.pop(), [])
         found += children
-        fringe += children
+        pending += children
     return found[::-1]
 
 
@@ -248,9 +248,9 @@ def _is_stopped(pid: int) -> bool:
 
 def find_program(name: str, *, package: str, search_dirs: Sequence[Path] = ()) -> Path:
     """Return the path of an executable, or raise `MissingProgramError` with the name of the package to install."""
-    for place in search_dirs:
-        if (place / name).exists():
-            return place / name
+    for directory in search_dirs:
+        if (directory / name).exists():
+            return directory / name
     found = shutil.which(name)
     if found is None:
         raise MissingProgramError(f"{name} is not installed; install it with: apt-get install {package}")

@@ -53,8 +53,8 @@ class FaultyProxy:
 
     def heal(self) -> None:
         """Resume forwarding in both directions."""
-        for passes in self._gates.values():
-            passes.set()
+        for gate in self._gates.values():
+            gate.set()
 
     def reset(self) -> None:
         """Abort all connections with a TCP reset."""
@@ -87,12 +87,12 @@ class FaultyProxy:
                     end.transport.abort()
 
     async def _pump(self, source: asyncio.StreamReader, drain: asyncio.StreamWriter, direction: str) -> None:
-        passes = self._gates[direction]
+        gate = self._gates[direction]
         while data := await source.read(_READ_BYTES):
             if self.delay_s:
                 await asyncio.sleep(self.delay_s)
-            await passes.wait()
+            await gate.wait()
             drain.write(data)
             await drain.drain()
-        await passes.wait()  # While the connection is cut, one end must not notice that the other has closed.
+        await gate.wait()  # While the connection is cut, one end must not notice that the other has closed.
         raise ConnectionResetError  # Close both ends, because AMQP cannot use a half-closed connection.

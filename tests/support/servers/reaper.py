@@ -36,15 +36,19 @@ def register_session(leader: int) -> None:
 
 
 @cache
-def _get_reaper_pipe(_of: int) -> int:
+def _get_reaper_pipe(_pid: int) -> int:
     """Start the reaper for this process, and return the write end of its pipe."""
-    ours, its = os.pipe()[::-1]
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    files = [(os.POSIX_SPAWN_DUP2, its, 0), (os.POSIX_SPAWN_DUP2, nowhere, 1), (os.POSIX_SPAWN_DUP2, nowhere, 2)]
+    write_fd, read_fd = os.pipe()[::-1]
+    devnull_fd = os.open(os.devnull, os.O_WRONLY)
+    files = [
+        (os.POSIX_SPAWN_DUP2, read_fd, 0),
+        (os.POSIX_SPAWN_DUP2, devnull_fd, 1),
+        (os.POSIX_SPAWN_DUP2, devnull_fd, 2),
+    ]
     os.posix_spawn(sys.executable, [sys.executable, "-I", "-S", __file__], {}, file_actions=files, setsid=True)
-    os.close(its)
-    os.close(nowhere)
-    return ours
+    os.close(read_fd)
+    os.close(devnull_fd)
+    return write_fd
 
 
 def _read_process_info(pid: int) -> ProcessInfo | None:
@@ -58,8 +62,8 @@ def _read_process_info(pid: int) -> ProcessInfo | None:
 def list_survivors(leaders: dict[int, int]) -> set[int]:
     """Return the live processes of the sessions, and their descendants. `leaders` maps session IDs to start times."""
     seen = {int(name): one for name in os.listdir("/proc") if name.isdigit() and (one := _read_process_info(int(name)))}  # noqa: PTH208
-    taken = {pid for pid, started in leaders.items() if pid in seen and seen[pid].started != started}
-    left = {pid for pid, one in seen.items() if one.session in leaders.keys() - taken}
+    reused_pids = {pid for pid, started in leaders.items() if pid in seen and seen[pid].started != started}
+    left = {pid for pid, one in seen.items() if one.session in leaders.keys() - reused_pids}
     while more := {pid for pid, one in seen.items() if one.parent in left} - left:
         left |= more
     return left

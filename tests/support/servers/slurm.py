@@ -241,13 +241,13 @@ class SlurmServer:
     def _register_cluster(self) -> bool:
         """Register this cluster with the accounting daemon, and return whether it is now registered."""
         command = [str(_find_binary("sacctmgr")), "-i", "add", "cluster", "trial"]
-        answer = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
-        return "already exists" in answer.stdout or answer.returncode == 0
+        result = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
+        return "already exists" in result.stdout or result.returncode == 0
 
     def _is_ready(self) -> bool:
         command = [str(_find_binary("sinfo")), "-h", "-o", "%t %D"]
-        answer = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
-        return answer.stdout.strip() == f"idle {self._nodes}"
+        result = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
+        return result.stdout.strip() == f"idle {self._nodes}"
 
 
 def _get_hostname() -> str:

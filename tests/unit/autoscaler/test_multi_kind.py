@@ -46,12 +46,14 @@ class Worker:
     def __init__(self, **bounds: SlotBounds) -> None:
         self.now_s = 100.0
         task_queues = QUEUE_BOUNDS | bounds
-        self.several = MultiKindWorker(
+        self.multi_kind_worker = MultiKindWorker(
             task_queues, BUDGET, cooldown=timedelta(seconds=3), rng=Random(1), now_s=lambda: self.now_s,
         )  # fmt: skip
-        self.members = {task_queue: Member(self.several.get_slot_bounds(task_queue)) for task_queue in task_queues}
+        self.members = {
+            task_queue: Member(self.multi_kind_worker.get_slot_bounds(task_queue)) for task_queue in task_queues
+        }
         for task_queue, member in self.members.items():
-            self.several.join(task_queue, cast("Any", member))
+            self.multi_kind_worker.join(task_queue, cast("Any", member))
         self._owner = FakeScheduler()
         self._n = 0
 
@@ -59,7 +61,7 @@ class Worker:
         task_queues = {
             task_queue: QueueDemand(in_flight=0, ready=number, queued=number) for task_queue, number in wanted.items()
         }
-        self.several.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
+        self.multi_kind_worker.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
 
     def begin(self, task_queue: str, slots: int = 1) -> Dispatch:
         self._n += 1
@@ -87,7 +89,7 @@ def test_slots_start_evenly_divided(worker: Worker) -> None:
 
 def test_free_slots_move_immediately_and_change_is_announced(worker: Worker) -> None:
     worker.record_demand(job=50)
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     assert worker.counts == worker.offered == {"env": 1, "stage": 1, "job": 7}
     assert {task_queue: member.slot_updates[-1] for task_queue, member in worker.members.items()} == worker.counts
 
@@ -95,7 +97,7 @@ def test_free_slots_move_immediately_and_change_is_announced(worker: Worker) -> 
 def test_busy_slot_moves_once_free_and_is_not_offered_meanwhile(worker: Worker) -> None:
     dispatches = [worker.begin("env") for _ in range(3)]
     worker.record_demand(job=50)
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     assert worker.counts == {"env": 3, "stage": 1, "job": 5}
     assert worker.offered == {"env": 1, "stage": 1, "job": 5}
     worker.members["env"].slots.release(dispatches[0])
@@ -108,44 +110,44 @@ def test_busy_slot_moves_once_free_and_is_not_offered_meanwhile(worker: Worker) 
 def test_task_larger_than_its_shrunken_queue_returns_all_its_slots(worker: Worker) -> None:
     heavy = worker.begin("env", slots=3)
     worker.record_demand(job=50)
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     worker.members["env"].slots.release(heavy)
     assert (worker.counts, worker.members["env"].slots.free) == ({"env": 1, "stage": 1, "job": 7}, 1)
 
 
 def test_rebalancing_respects_cooldown(worker: Worker) -> None:
     worker.record_demand(job=50)
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     worker.now_s += 2.9
     worker.record_demand(env=50)
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     assert worker.counts["job"] == 7
     worker.now_s += 1.7
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     assert worker.counts == {"env": 7, "stage": 1, "job": 1}
 
 
 def test_expired_demand_moves_no_slots(worker: Worker) -> None:
     worker.record_demand(job=50)
     worker.now_s += DEMAND_TTL_S
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     assert worker.counts["job"] == 3
 
 
 def test_demand_pinned_to_another_site_moves_no_slots(worker: Worker) -> None:
     task_queues = {"job": QueueDemand(in_flight=0, ready=50, queued=50, sites={"there": 50})}
-    worker.several.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
-    worker.several.rebalance()
+    worker.multi_kind_worker.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
+    worker.multi_kind_worker.rebalance()
     assert worker.counts["job"] == 3
 
 
 def test_drained_kind_gains_no_slots_and_gives_up_its_own(worker: Worker) -> None:
     worker.members["job"].accepts_work = False
     worker.record_demand(job=50)
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     assert worker.counts["job"] == 3
     worker.record_demand(job=50, env=50)
-    worker.several.rebalance()
+    worker.multi_kind_worker.rebalance()
     assert worker.counts == {"env": 7, "stage": 1, "job": 1}
 
 
@@ -169,7 +171,7 @@ def test_random_operations_never_lose_or_duplicate_slots(worker: Worker) -> None
             task_queue, dispatch = running.pop(rng.randrange(len(running)))
             worker.members[task_queue].slots.release(dispatch)
         worker.record_demand(**{task_queue: rng.randint(0, 30) for task_queue in QUEUE_BOUNDS})
-        worker.several.rebalance()
+        worker.multi_kind_worker.rebalance()
         assert sum(worker.counts.values()) == BUDGET
         taken = {
             task_queue: sum(dispatch.slots for at, dispatch in running if at == task_queue)

@@ -19,14 +19,14 @@ from warrener_plugins.autoscaler.policy import (
     record_scaling,
 )
 
-RULE = ScalingPolicy(minimum=0, maximum=4, slots=2, clear_backlog_within_s=30)
+POLICY = ScalingPolicy(minimum=0, maximum=4, slots=2, clear_backlog_within_s=30)
 
 rules = st.builds(
     lambda least, more, **more_fields: ScalingPolicy(minimum=least, maximum=least + more, **more_fields),
     st.integers(0, 5), st.integers(0, 20), slots=st.integers(1, 8), clear_backlog_within_s=st.floats(1, 120),
     max_wait_s=st.none() | st.floats(1, 60), up_after_s=st.floats(0, 30), down_after_s=st.floats(1, 120),
 )  # fmt: skip
-pictures = st.builds(
+pool_metrics = st.builds(
     PoolMetrics, queued=st.integers(0, 5_000), in_flight=st.integers(0, 100), other_slots=st.integers(0, 50),
     busy=st.integers(0, 40), mean_s=st.floats(0, 500), oldest_s=st.floats(0, 500),
     silent_s=st.none() | st.none() | st.floats(1, 100),
@@ -38,25 +38,25 @@ class Pool:
 
     def __init__(self, rule: ScalingPolicy, running: int = 0) -> None:
         self.rule, self.running, self.now_s = rule, running, 0.0
-        self.past = ScalingHistory(0.0)
+        self.history = ScalingHistory(0.0)
         self.changes: list[tuple[float, int]] = []
 
-    def evaluate(self, seen: PoolMetrics, *, after_s: float = 1.0) -> ScalingDecision:
+    def evaluate(self, metrics: PoolMetrics, *, after_s: float = 1.0) -> ScalingDecision:
         self.now_s += after_s
-        decision, self.past = decide_scaling(self.rule, seen, self.running, self.past, self.now_s)
+        decision, self.history = decide_scaling(self.rule, metrics, self.running, self.history, self.now_s)
         if decision.count != self.running:
             self.changes.append((self.now_s, decision.count - self.running))
-            self.past = record_scaling(self.past, self.running, decision.count, self.now_s)
+            self.history = record_scaling(self.history, self.running, decision.count, self.now_s)
             self.running = decision.count
         return decision
 
 
 def test_burst_scales_up_immediately_to_maximum() -> None:
-    assert Pool(RULE).evaluate(PoolMetrics(queued=500)).count == 4
+    assert Pool(POLICY).evaluate(PoolMetrics(queued=500)).count == 4
 
 
 @pytest.mark.parametrize(
-    ("seen", "workers"),
+    ("metrics", "workers"),
     [
         (PoolMetrics(), 0),
         (PoolMetrics(queued=1), 1),  # A queued task needs at least one worker.
@@ -68,18 +68,18 @@ def test_burst_scales_up_immediately_to_maximum() -> None:
         (PoolMetrics(in_flight=2, mean_s=3600), 1),
     ],
 )
-def test_desired_count_drains_backlog_in_time(seen: PoolMetrics, workers: int) -> None:
-    assert compute_desired_count(RULE, seen, running=0)[0] == workers
+def test_desired_count_drains_backlog_in_time(metrics: PoolMetrics, workers: int) -> None:
+    assert compute_desired_count(POLICY, metrics, running=0)[0] == workers
 
 
 def test_task_waiting_too_long_adds_one_worker() -> None:
-    rule = replace(RULE, max_wait_s=10)
+    rule = replace(POLICY, max_wait_s=10)
     assert compute_desired_count(rule, PoolMetrics(queued=2, mean_s=1, oldest_s=11), running=1)[0] == 2
     assert compute_desired_count(rule, PoolMetrics(queued=0, in_flight=2, mean_s=1, oldest_s=11), running=1)[0] == 1
 
 
 def test_decision_includes_reason() -> None:
-    pool = Pool(RULE)
+    pool = Pool(POLICY)
     assert pool.evaluate(PoolMetrics(queued=500, mean_s=1)).reason == (
         "500 queued and 0 in flight, 1.0 s each; finishing within 30 s needs 17 slots: 9 workers; the maximum is 4"
     )
@@ -90,7 +90,7 @@ def test_decision_includes_reason() -> None:
 
 
 def test_pool_scales_down_after_low_demand_for_whole_cooldown() -> None:
-    pool = Pool(RULE)
+    pool = Pool(POLICY)
     pool.evaluate(PoolMetrics(queued=500))
     while pool.running:
         pool.evaluate(PoolMetrics())
@@ -98,7 +98,7 @@ def test_pool_scales_down_after_low_demand_for_whole_cooldown() -> None:
 
 
 def test_fully_busy_pool_does_not_scale_down() -> None:
-    pool = Pool(RULE, running=4)
+    pool = Pool(POLICY, running=4)
     for _ in range(200):
         pool.evaluate(
             PoolMetrics(queued=5, in_flight=8, busy=8, mean_s=1)
@@ -107,7 +107,7 @@ def test_fully_busy_pool_does_not_scale_down() -> None:
 
 
 def test_pool_size_is_unchanged_without_scheduler_reports() -> None:
-    pool = Pool(RULE, running=3)
+    pool = Pool(POLICY, running=3)
     for _ in range(200):
         decision = pool.evaluate(PoolMetrics(silent_s=20))
     assert pool.running == 3
@@ -115,7 +115,7 @@ def test_pool_size_is_unchanged_without_scheduler_reports() -> None:
 
 
 def test_cooldown_restarts_when_scheduler_reports_resume() -> None:
-    pool = Pool(RULE, running=4)
+    pool = Pool(POLICY, running=4)
     for _ in range(50):
         pool.evaluate(PoolMetrics(queued=500))
     for _ in range(200):
@@ -123,32 +123,32 @@ def test_cooldown_restarts_when_scheduler_reports_resume() -> None:
     ended_s = pool.now_s
     while pool.running:
         pool.evaluate(PoolMetrics())
-    assert pool.changes == [(ended_s + RULE.down_after_s, -4)]
+    assert pool.changes == [(ended_s + POLICY.down_after_s, -4)]
 
 
 def test_restarted_autoscaler_does_not_stop_existing_workers_immediately() -> None:
-    pool = Pool(RULE, running=4)
+    pool = Pool(POLICY, running=4)
     for _ in range(59):
         pool.evaluate(PoolMetrics())
     assert pool.running == 4
 
 
-@given(rules, st.lists(st.tuples(pictures, st.floats(0.1, 30)), max_size=40), st.integers(0, 40))
+@given(rules, st.lists(st.tuples(pool_metrics, st.floats(0.1, 30)), max_size=40), st.integers(0, 40))
 def test_worker_count_stays_within_bounds(
     rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]], running: int
 ) -> None:
     pool = Pool(rule, running)
-    for seen, after_s in times:
-        decision = pool.evaluate(seen, after_s=after_s)
+    for metrics, after_s in times:
+        decision = pool.evaluate(metrics, after_s=after_s)
         assert rule.minimum <= decision.count <= rule.maximum
         assert rule.minimum <= decision.desired <= rule.maximum
 
 
-@given(rules, st.lists(st.tuples(pictures, st.floats(0.1, 30)), max_size=60))
+@given(rules, st.lists(st.tuples(pool_metrics, st.floats(0.1, 30)), max_size=60))
 def test_cooldowns_are_respected(rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]]) -> None:
     pool = Pool(rule, rule.minimum)
-    for seen, after_s in times:
-        pool.evaluate(seen, after_s=after_s)
+    for metrics, after_s in times:
+        pool.evaluate(metrics, after_s=after_s)
     for (before_s, _), (at_s, change) in zip([(0.0, 0), *pool.changes], pool.changes, strict=False):
         if change < 0:
             assert at_s - before_s >= rule.down_after_s
@@ -156,27 +156,27 @@ def test_cooldowns_are_respected(rule: ScalingPolicy, times: list[tuple[PoolMetr
     assert all(later - earlier >= rule.up_after_s for earlier, later in pairwise(grown))
 
 
-@given(rules, pictures)
-def test_burst_scales_up_within_one_evaluation(rule: ScalingPolicy, seen: PoolMetrics) -> None:
-    seen = replace(seen, silent_s=None)
+@given(rules, pool_metrics)
+def test_burst_scales_up_within_one_evaluation(rule: ScalingPolicy, metrics: PoolMetrics) -> None:
+    metrics = replace(metrics, silent_s=None)
     pool = Pool(rule, rule.minimum)
     pool.evaluate(PoolMetrics())
-    decision = pool.evaluate(seen)
+    decision = pool.evaluate(metrics)
     assert pool.running == max(decision.desired, rule.minimum)
 
 
-@given(rules, st.lists(pictures, min_size=1, max_size=5))
-def test_pool_size_stabilizes_under_periodic_load(rule: ScalingPolicy, round_of: list[PoolMetrics]) -> None:
+@given(rules, st.lists(pool_metrics, min_size=1, max_size=5))
+def test_pool_size_stabilizes_under_periodic_load(rule: ScalingPolicy, cycle: list[PoolMetrics]) -> None:
     """A load whose period is shorter than the cooldown causes no more changes once the pool has scaled up for it."""
-    calm = [replace(seen, silent_s=None, oldest_s=0) for seen in round_of]
+    calm = [replace(metrics, silent_s=None, oldest_s=0) for metrics in cycle]
     pool = Pool(rule, rule.minimum)
     pause_s = rule.down_after_s / (len(calm) + 1)
 
     def go_round(times: int) -> None:
         for _ in range(times):
-            for seen in calm:
-                busy = min(seen.busy, pool.running * rule.slots)
-                pool.evaluate(replace(seen, busy=busy), after_s=pause_s)
+            for metrics in calm:
+                busy = min(metrics.busy, pool.running * rule.slots)
+                pool.evaluate(replace(metrics, busy=busy), after_s=pause_s)
 
     go_round(40)
     changes = len(pool.changes)
@@ -196,14 +196,14 @@ def test_constant_load_does_not_cause_flapping(
         minimum=0, maximum=400, slots=slots, clear_backlog_within_s=clear_backlog_within_s, down_after_s=30
     )
     pool = Pool(rule)
-    came, queued, ends_s = 0.0, 0, list[float]()
+    arrived, queued, ends_s = 0.0, 0, list[float]()
     for second in range(1_500):
-        came += load / mean_s
-        queued, came = queued + int(came), came % 1
+        arrived += load / mean_s
+        queued, arrived = queued + int(arrived), arrived % 1
         ends_s = [end_s for end_s in ends_s if end_s > second]
-        begun = min(queued, max(0, pool.running * slots - len(ends_s)))
-        queued -= begun
-        ends_s += [second + mean_s] * begun
+        started = min(queued, max(0, pool.running * slots - len(ends_s)))
+        queued -= started
+        ends_s += [second + mean_s] * started
         pool.evaluate(PoolMetrics(queued=queued, in_flight=len(ends_s), busy=len(ends_s), mean_s=mean_s))
     assert queued * mean_s <= 2 * clear_backlog_within_s * pool.running * slots
     late = [change for at_s, change in pool.changes if at_s > 1_000]

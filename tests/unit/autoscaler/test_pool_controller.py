@@ -17,7 +17,7 @@ from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMember
 from warrener_plugins.autoscaler.metrics import DemandTracker
 from warrener_plugins.autoscaler.service import PoolLeaderLock, _PoolController
 
-RESTS_S = [5, 10, 20, 40, 60]
+BACKOFF_DELAYS_S = [5, 10, 20, 40, 60]
 
 
 class FakeDriver:
@@ -48,21 +48,26 @@ class PoolTestbed:
     def __init__(self, tmp_path: Path) -> None:
         self.now_s = 0.0
         self.driver = FakeDriver()
-        turn = PoolLeaderLock("jobs", "who", MemoryBroker(MemoryNode()), lambda: self.now_s, Random(1))
+        leader_lock = PoolLeaderLock("jobs", "who", MemoryBroker(MemoryNode()), lambda: self.now_s, Random(1))
         self.controller = _PoolController(
-            "jobs", PoolConfig(serves=("job",), maximum=3, processes=ProcessDriverConfig()), self.driver,
-            Settings(state=tmp_path, host="here"), clock=LoopClock(), tracker=DemandTracker(0.0), leader_lock=turn,
+            "jobs",
+            PoolConfig(serves=("job",), maximum=3, processes=ProcessDriverConfig()),
+            self.driver,
+            Settings(state=tmp_path, host="here"),
+            clock=LoopClock(),
+            tracker=DemandTracker(0.0),
+            leader_lock=leader_lock,
             rng=Random(2),
-        )  # fmt: skip
+        )
 
     async def wait(self, seconds: int) -> list[float]:
         """Advance the clock, reconciling once per second, and return the times at which the driver was called."""
-        request = []
+        call_times = []
         for _ in range(seconds):
             before, self.now_s = self.driver.list_count, self.now_s + 1
             await self.controller.reconcile(self.now_s)
-            request += [self.now_s] * (self.driver.list_count - before)
-        return request
+            call_times += [self.now_s] * (self.driver.list_count - before)
+        return call_times
 
     @property
     def error(self) -> str:
@@ -76,9 +81,12 @@ def testbed(tmp_path: Path) -> PoolTestbed:
 
 async def test_backoff_grows_after_each_driver_error(testbed: PoolTestbed) -> None:
     testbed.driver.fails = "the pond is frozen"
-    rests = [later - sooner for sooner, later in pairwise(await testbed.wait(300))]
-    assert all(0.75 * rest_s <= seen_s <= 1.25 * rest_s + 1 for rest_s, seen_s in zip(RESTS_S, rests, strict=False))
-    assert len(rests) >= len(RESTS_S)
+    delays = [later - sooner for sooner, later in pairwise(await testbed.wait(300))]
+    assert all(
+        0.75 * delay_s <= seen_s <= 1.25 * delay_s + 1
+        for delay_s, seen_s in zip(BACKOFF_DELAYS_S, delays, strict=False)
+    )
+    assert len(delays) >= len(BACKOFF_DELAYS_S)
 
 
 async def test_unexpected_exception_is_reported_and_controller_continues(testbed: PoolTestbed) -> None:
@@ -112,6 +120,6 @@ async def test_error_that_ends_while_alert_is_sent_is_reported_as_resolved(testb
     testbed.driver.fails = ""
     await testbed.wait(60)
     testbed.controller.mark_alerted(alert)
-    over = testbed.controller.get_pending_alert()
-    assert over is not None
-    assert over.resolved
+    resolution = testbed.controller.get_pending_alert()
+    assert resolution is not None
+    assert resolution.resolved

@@ -23,17 +23,17 @@ OTHERS = {system.name: system for system in SYSTEMS}
 README = Path(__file__).parents[3] / "scripts" / "README.md"
 
 
-def figures(tasks_per_s: float, ms: float = 2.0) -> RoundMetrics:
+def make_metrics(tasks_per_s: float, ms: float = 2.0) -> RoundMetrics:
     return RoundMetrics(tasks_per_s=tasks_per_s, cpu_s_per_1000=0.5, start_p50_ms=ms, start_p99_ms=2 * ms)
 
 
-OURS = SystemResult(WARRENER, 10_000, (figures(4000, 8), figures(2000, 10), figures(3000, 9)))
-THEIRS = SystemResult(OTHERS["celery"], 6_000, (figures(1000), figures(1000), figures(600)))
+OURS = SystemResult(WARRENER, 10_000, (make_metrics(4000, 8), make_metrics(2000, 10), make_metrics(3000, 9)))
+THEIRS = SystemResult(OTHERS["celery"], 6_000, (make_metrics(1000), make_metrics(1000), make_metrics(600)))
 FAILED = SystemResult(OTHERS["taskiq"], 10_000, problem="it ended; its log:\nNo module named a | b")
 
 
 def test_median_of_each_metric_covers_all_rounds() -> None:
-    assert OURS.medians == figures(3000, 9)
+    assert OURS.medians == make_metrics(3000, 9)
     assert FAILED.medians is None
 
 
@@ -49,7 +49,7 @@ def test_ratio_uses_only_rounds_that_both_systems_completed() -> None:
 
 
 def test_ratio_is_none_if_baseline_is_zero() -> None:
-    idle = SystemResult(WARRENER, 100, (replace(figures(1), cpu_s_per_1000=0.0),))
+    idle = SystemResult(WARRENER, 100, (replace(make_metrics(1), cpu_s_per_1000=0.0),))
     assert compute_ratio(THEIRS, idle, "cpu_s_per_1000") is None
 
 
@@ -102,12 +102,12 @@ def test_arguments_that_cannot_produce_results_are_rejected(
     assert "error:" in capsys.readouterr().err
 
 
-def texts_of(svg: str) -> list[str]:
+def get_svg_texts(svg: str) -> list[str]:
     return [element.text or "" for element in ET.fromstring(svg).iter("{http://www.w3.org/2000/svg}text")]
 
 
 def test_plot_shows_each_value_and_system_name() -> None:
-    texts = texts_of(render_svg([THEIRS, OURS, FAILED]))
+    texts = get_svg_texts(render_svg([THEIRS, OURS, FAILED]))
     assert texts[0] == "Warrener"
     assert {"Celery", "3,000", "1,000", "9.0 / 18.0", "2.0 / 4.0"} <= set(texts)
     assert "Taskiq" not in texts
@@ -134,10 +134,10 @@ def test_plot_without_results_is_valid_svg() -> None:
 
 
 def test_slow_system_gets_fewer_tasks_rounded_to_whole_runs() -> None:
-    extent = RunLimits(rounds=1, tasks=10_000, singles=2, budget_s=1)
-    assert extent.get_task_count(WARRENER) == 10_000
-    assert extent.get_task_count(OTHERS["celery-postgresql"]) == 2_000
-    assert replace(extent, tasks=100).get_task_count(OTHERS["celery-postgresql"]) == 100
+    limits = RunLimits(rounds=1, tasks=10_000, singles=2, budget_s=1)
+    assert limits.get_task_count(WARRENER) == 10_000
+    assert limits.get_task_count(OTHERS["celery-postgresql"]) == 2_000
+    assert replace(limits, tasks=100).get_task_count(OTHERS["celery-postgresql"]) == 100
 
 
 def test_readme_documents_settings_of_every_system() -> None:

@@ -16,7 +16,7 @@ from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 JOBS = get_dispatch_queue("job")
 
 
-def order(text: str, priority: int = 0, key: str = "job") -> Message:
+def make_dispatch(text: str, priority: int = 0, key: str = "job") -> Message:
     return Message(DISPATCH_EXCHANGE, key, "dispatches/1", text.encode(), text, priority=priority)
 
 
@@ -25,7 +25,7 @@ async def test_message_goes_to_next_subscriber_if_receive_is_cancelled():
     first, second = [await broker.subscribe([JOBS], prefetch=1) for _ in range(2)]
     cancelled, other = asyncio.create_task(first.receive(1)), asyncio.create_task(second.receive(1))
     await asyncio.sleep(0)
-    await broker.publish(order("a"))
+    await broker.publish(make_dispatch("a"))
     cancelled.cancel()
     [got] = await asyncio.wait_for(other, 1)
     assert got.body == b"a"
@@ -36,11 +36,11 @@ async def test_message_goes_to_next_subscriber_if_subscription_is_paused():
     first, second = [await broker.subscribe([JOBS], prefetch=1) for _ in range(2)]
     paused, other = asyncio.create_task(first.receive(1)), asyncio.create_task(second.receive(1))
     await asyncio.sleep(0)
-    await broker.publish(order("a"))
+    await broker.publish(make_dispatch("a"))
     await first.pause()
     [got] = await asyncio.wait_for(other, 1)
     assert got.body == b"a"
-    await broker.publish(order("b"))
+    await broker.publish(make_dispatch("b"))
     await first.resume()
     [got] = await asyncio.wait_for(paused, 1)
     assert got.body == b"b"
@@ -49,21 +49,21 @@ async def test_message_goes_to_next_subscriber_if_subscription_is_paused():
 async def test_waiting_subscriptions_receive_round_robin():
     broker = MemoryBroker()
     subscriptions = [await broker.subscribe([JOBS], prefetch=10) for _ in range(3)]
-    takes = [asyncio.create_task(subscription.receive(1)) for subscription in subscriptions]
+    receivers = [asyncio.create_task(subscription.receive(1)) for subscription in subscriptions]
     await asyncio.sleep(0)
     for text in "abc":
-        await broker.publish(order(text))
-    done = await asyncio.wait_for(asyncio.gather(*takes), 1)
+        await broker.publish(make_dispatch(text))
+    done = await asyncio.wait_for(asyncio.gather(*receivers), 1)
     assert [got.body for [got] in done] == [b"a", b"b", b"c"]
 
 
 async def test_a_busy_queue_does_not_starve_another_of_the_same_subscription():
     broker = MemoryBroker()
-    busy, calm = JOBS, get_dispatch_queue("stage")
-    subscription = await broker.subscribe([busy, calm], prefetch=100)
+    busy, quiet = JOBS, get_dispatch_queue("stage")
+    subscription = await broker.subscribe([busy, quiet], prefetch=100)
     for number in range(10):
-        await broker.publish(order(f"busy {number}"))
-    await broker.publish(order("calm", key="stage"))
+        await broker.publish(make_dispatch(f"busy {number}"))
+    await broker.publish(make_dispatch("calm", key="stage"))
     assert [(await subscription.receive(1))[0].body for _ in range(2)] == [b"busy 0", b"calm"]
 
 
@@ -80,7 +80,7 @@ async def test_publishing_in_a_loop_lets_others_run():
 
     task = asyncio.create_task(other())
     for number in range(1000):
-        await broker.publish(order(str(number)))
+        await broker.publish(make_dispatch(str(number)))
     task.cancel()
     assert others_turns > 10
 
@@ -88,12 +88,12 @@ async def test_publishing_in_a_loop_lets_others_run():
 async def test_broker_state_is_discarded_with_last_connection_to_url():
     broker = MemoryBroker.connect("memory://here")
     await broker.declare([QueueDeclaration("kept", [(DISPATCH_EXCHANGE, "kept")])])
-    await MemoryBroker.connect("memory://here").publish(order("a", key="kept"))
+    await MemoryBroker.connect("memory://here").publish(make_dispatch("a", key="kept"))
     await broker.close()
     del broker
     gc.collect()
     with pytest.raises(Exception, match="no queue"):
-        await MemoryBroker.connect("memory://here").publish(order("a", key="kept"))
+        await MemoryBroker.connect("memory://here").publish(make_dispatch("a", key="kept"))
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.sampled_from(["keep", "settle", "give back"]))))
@@ -104,7 +104,7 @@ def test_requeueing_preserves_message_order(steps):
         broker = MemoryBroker()
         subscription = await broker.subscribe([JOBS], prefetch=1000)
         for number, (priority, _) in enumerate(steps):
-            await broker.publish(order(str(number), priority=priority))
+            await broker.publish(make_dispatch(str(number), priority=priority))
         left = {number: priority for number, (priority, _) in enumerate(steps)}
         taken = list(await subscription.receive(1000)) if steps else []
         for delivery in taken:

@@ -34,14 +34,16 @@ WITHOUT_JSON = {
 }
 
 
-def _commands(group: TyperGroup | None = None, *above: str) -> Iterator[tuple[str, list[TyperArgument | TyperOption]]]:
+def _commands(
+    group: TyperGroup | None = None, *parents: str
+) -> Iterator[tuple[str, list[TyperArgument | TyperOption]]]:
     """Yield the full name and the parameters of every command."""
     group = group or cast("TyperGroup", typer.main.get_command(app))
     for name, command in group.commands.items():
         if isinstance(command, TyperGroup):
-            yield from _commands(command, *above, name)
+            yield from _commands(command, *parents, name)
             continue
-        yield " ".join((*above, name)), cast("list[TyperArgument | TyperOption]", command.params)
+        yield " ".join((*parents, name)), cast("list[TyperArgument | TyperOption]", command.params)
 
 
 def test_every_command_has_json_option_or_listed_exemption() -> None:
@@ -72,7 +74,7 @@ def test_every_command_has_example_in_its_help() -> None:
         assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), name
 
 
-def _checked() -> Iterator[str]:
+def _list_invalid_command_lines() -> Iterator[str]:
     """Yield a command line with an invalid value for each parameter that takes a number, a timestamp or a choice."""
     for name, params in _commands():
         arguments = name
@@ -83,12 +85,12 @@ def _checked() -> Iterator[str]:
                 yield f"{name} {param.opts[0]}=x" if is_option else arguments
 
 
-@pytest.mark.parametrize("args", [*_checked(), "runs --limit=0", "submit --priority=10"])
+@pytest.mark.parametrize("args", [*_list_invalid_command_lines(), "runs --limit=0", "submit --priority=10"])
 def test_invalid_values_are_rejected_without_raw_pydantic_messages(args: str) -> None:
-    refused = CliRunner().invoke(app, args.split())
-    assert refused.exit_code == 2
-    assert re.search("expected|must be|is not one of", refused.stderr)
-    assert not re.search("Input should|unable to|Value error", refused.stderr)
+    result = CliRunner().invoke(app, args.split())
+    assert result.exit_code == 2
+    assert re.search("expected|must be|is not one of", result.stderr)
+    assert not re.search("Input should|unable to|Value error", result.stderr)
 
 
 def test_shell_completion_completes_commands(tmp_path: Path) -> None:

@@ -34,12 +34,12 @@ def test_schedule_from_other_project_fires_at_intended_times(case: dict[str, Any
             preview(*args)
         return
     result = preview(*args, "--json")
-    fires = [one.removesuffix(":00Z") + "Z" for one in json.loads(result.stdout)["occurrences"]]
-    found = {"fires": fires, "count": len(fires), "first": fires[0], "last": fires[-1]}
+    occurrences = [one.removesuffix(":00Z") + "Z" for one in json.loads(result.stdout)["occurrences"]]
+    found = {"fires": occurrences, "count": len(occurrences), "first": occurrences[0], "last": occurrences[-1]}
     assert found | case == case | found
     assert ("warning" in result.stderr) == case.get("warned", False)
     if "every" in case:
-        assert {b - a for a, b in pairwise(map(datetime.fromisoformat, fires))} == {parse_duration(case["every"])}
+        assert {b - a for a, b in pairwise(map(datetime.fromisoformat, occurrences))} == {parse_duration(case["every"])}
 
 
 def test_preview_uses_time_zone_of_file_and_includes_end_date(tmp_path: Path) -> None:

@@ -17,14 +17,14 @@ from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
 WORKFLOW = '{"workflow":"w","tasks":{}}'
 
 
-class Gateway:
+class FakeGateway:
     """A fake gateway. If a run's key contains "bad", it rejects the whole request and reports that run's index."""
 
     def __init__(self) -> None:
         self.requests: list[list[str]] = []
 
-    async def __call__(self, make_request: HttpRequest) -> Any:
-        body = json.loads(make_request.body)
+    async def __call__(self, request: HttpRequest) -> Any:
+        body = json.loads(request.body)
         runs = body.get("runs", [body])
         self.requests.append([run["key"] for run in runs])
         await asyncio.sleep(0)
@@ -34,25 +34,25 @@ class Gateway:
         return {"runs": [{"id": f"id-{run['key']}", "key": run["key"]} for run in runs]}
 
 
-async def submitted(together: SubmissionBatcher, *keys: str, workflow: str = WORKFLOW) -> list[Any]:
-    request = (together.submit(workflow, "ada", RunRequest(key=key)) for key in keys)
+async def submit_concurrently(batcher: SubmissionBatcher, *keys: str, workflow: str = WORKFLOW) -> list[Any]:
+    request = (batcher.submit(workflow, "ada", RunRequest(key=key)) for key in keys)
     return await asyncio.gather(*request, return_exceptions=True)
 
 
 async def test_runs_submitted_during_request_are_batched_into_next_one() -> None:
-    gateway = Gateway()
-    together = SubmissionBatcher(gateway)
-    first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="first")))
+    gateway = FakeGateway()
+    batcher = SubmissionBatcher(gateway)
+    first = asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key="first")))
     await wait_until(lambda: gateway.requests)
-    answers = await submitted(together, *map(str, range(50)))
-    assert [answer.id for answer in answers] == [f"id-{n}" for n in range(50)]
+    results = await submit_concurrently(batcher, *map(str, range(50)))
+    assert [result.id for result in results] == [f"id-{n}" for n in range(50)]
     assert (await first).id == "id-first"
     assert gateway.requests == [["first"], [str(n) for n in range(50)]]
 
 
 async def test_rejected_run_does_not_fail_rest_of_batch() -> None:
-    gateway = Gateway()
-    good, bad, other = await submitted(SubmissionBatcher(gateway), "a", "bad", "b")
+    gateway = FakeGateway()
+    good, bad, other = await submit_concurrently(SubmissionBatcher(gateway), "a", "bad", "b")
     assert (good.id, other.id) == ("id-a", "id-b")
     assert isinstance(bad, InvalidWorkflowError)
     assert bad.problems == ("params.x: no",)  # The error has no batch index, as if the run had been submitted alone.
@@ -60,48 +60,48 @@ async def test_rejected_run_does_not_fail_rest_of_batch() -> None:
 
 
 async def test_request_error_is_raised_for_every_run_in_batch() -> None:
-    async def unavailable(_ask: HttpRequest) -> Any:
+    async def unavailable(_request: HttpRequest) -> Any:
         raise GatewayUnavailableError("away")
 
-    assert [type(one) for one in await submitted(SubmissionBatcher(unavailable), "a", "b")] == [
+    assert [type(one) for one in await submit_concurrently(SubmissionBatcher(unavailable), "a", "b")] == [
         GatewayUnavailableError
     ] * 2
 
 
 async def test_large_runs_are_split_over_several_requests() -> None:
-    gateway = Gateway()
-    together = SubmissionBatcher(gateway)
+    gateway = FakeGateway()
+    batcher = SubmissionBatcher(gateway)
     runs = [RunRequest(key=str(n), params={"x": "x" * 100_000}) for n in range(5)]
-    await asyncio.gather(*(together.submit(WORKFLOW, "ada", run) for run in runs))
+    await asyncio.gather(*(batcher.submit(WORKFLOW, "ada", run) for run in runs))
     assert gateway.requests == [["0", "1"], ["2", "3"], ["4"]]
 
 
 async def test_closing_batcher_fails_pending_submissions() -> None:
-    async def never(_ask: HttpRequest) -> Any:
+    async def never(_request: HttpRequest) -> Any:
         await asyncio.Event().wait()
 
-    together = SubmissionBatcher(never)
-    waiting = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="a")))
+    batcher = SubmissionBatcher(never)
+    waiting = asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key="a")))
     await asyncio.sleep(0)
-    await together.close()
+    await batcher.close()
     # The caller was not cancelled, so it must not get a `CancelledError`.
     with pytest.raises(GatewayUnavailableError, match="closed"):
         await waiting
 
 
 async def test_unexpected_error_is_raised_to_each_submitter() -> None:
-    async def broken(_ask: HttpRequest) -> Any:
+    async def broken(_request: HttpRequest) -> Any:
         raise RuntimeError("broken")
 
-    assert [type(one) for one in await submitted(SubmissionBatcher(broken), "a", "b")] == [RuntimeError] * 2
+    assert [type(one) for one in await submit_concurrently(SubmissionBatcher(broken), "a", "b")] == [RuntimeError] * 2
 
 
 async def test_submission_cancelled_before_sending_is_not_sent() -> None:
-    gateway = Gateway()
-    together = SubmissionBatcher(gateway)
-    first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="first")))
+    gateway = FakeGateway()
+    batcher = SubmissionBatcher(gateway)
+    first = asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key="first")))
     await wait_until(lambda: gateway.requests)
-    late = [asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key=key))) for key in ("gone", "stays")]
+    late = [asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key=key))) for key in ("gone", "stays")]
     await asyncio.sleep(0)
     late[0].cancel()
     assert (await late[1]).id == "id-stays"
@@ -111,17 +111,19 @@ async def test_submission_cancelled_before_sending_is_not_sent() -> None:
 
 @pytest.mark.parametrize("value", ["\ud800", json.loads("[" * 240 + "]" * 240)], ids=["invalid Unicode", "depth"])
 async def test_unserializable_run_does_not_fail_rest_of_batch(value: Any) -> None:
-    gateway = Gateway()
-    together = SubmissionBatcher(gateway)
+    gateway = FakeGateway()
+    batcher = SubmissionBatcher(gateway)
     runs = [RunRequest(key="a"), RunRequest.model_construct(key="b", params={"x": value})]
-    good, bad = await asyncio.gather(*(together.submit(WORKFLOW, "ada", run) for run in runs), return_exceptions=True)
+    good, bad = await asyncio.gather(*(batcher.submit(WORKFLOW, "ada", run) for run in runs), return_exceptions=True)
     assert good.id == "id-a"  # type: ignore[union-attr]
     assert isinstance(bad, InvalidWorkflowError)
     assert gateway.requests == [["a"]]
 
 
 async def test_workflow_error_that_resembles_run_index_fails_whole_batch() -> None:
-    async def strict(_ask: HttpRequest) -> Any:
+    async def strict(_request: HttpRequest) -> Any:
         raise InvalidWorkflowError(["runs[5]: unknown field 'runs[5]'"])
 
-    assert [type(one) for one in await submitted(SubmissionBatcher(strict), "a", "b")] == [InvalidWorkflowError] * 2
+    assert [type(one) for one in await submit_concurrently(SubmissionBatcher(strict), "a", "b")] == [
+        InvalidWorkflowError
+    ] * 2

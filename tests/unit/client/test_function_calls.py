@@ -25,14 +25,14 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 ADD = RemoteFunction.create("sums.add")
 
 
-class Gateway:
+class FakeGateway:
     """A fake gateway whose functions return their argument `n`, as soon as `n` is not in `held`."""
 
     def __init__(self) -> None:
         self.requests: list[str] = []
         self.runs: dict[str, Any] = {}
         """The arguments of each run, by run ID."""
-        self.named: list[int] = []
+        self.result_request_sizes: list[int] = []
         """The number of runs in each request for results."""
         self.cancelled: list[str] = []
         self.held: set[Any] = set()
@@ -55,7 +55,7 @@ class Gateway:
         return {"runs": [{"id": key, "key": key} for key in some]}
 
     async def _results(self, make_request: HttpRequest) -> Any:
-        self.named.append(len(make_request.body["runs"]))
+        self.result_request_sizes.append(len(make_request.body["runs"]))
 
         async def over() -> list[str]:
             return [run for run in make_request.body["runs"] if self.runs[run]["n"] not in self.held]
@@ -68,7 +68,7 @@ class Gateway:
         return []
 
 
-def calls_of(gateway: Gateway) -> FunctionCallManager:
+def make_call_manager(gateway: FakeGateway) -> FunctionCallManager:
     async def make_request(what: HttpRequest) -> Any:
         return await gateway(what)
 
@@ -76,17 +76,17 @@ def calls_of(gateway: Gateway) -> FunctionCallManager:
 
 
 async def test_concurrent_calls_share_requests() -> None:
-    gateway = Gateway()
-    calls = calls_of(gateway)
+    gateway = FakeGateway()
+    calls = make_call_manager(gateway)
     assert await asyncio.gather(*(calls.call(ADD, {"n": n}) for n in range(500))) == list(range(500))
     assert gateway.requests == ["/runs", "/runs/results"]
     await calls.close()
 
 
 async def test_call_does_not_wait_for_earlier_calls() -> None:
-    gateway = Gateway()
+    gateway = FakeGateway()
     gateway.held = set(range(10))
-    calls = calls_of(gateway)
+    calls = make_call_manager(gateway)
     slow = []
     for n in range(10):  # This is more than the number of concurrent long-poll requests.
         slow.append(asyncio.create_task(calls.call(ADD, {"n": n})))
@@ -99,21 +99,21 @@ async def test_call_does_not_wait_for_earlier_calls() -> None:
 
 async def test_more_calls_can_be_pending_than_fit_in_result_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.client.function_calls.MAX_BULK_RUNS", 100)
-    gateway = Gateway()
+    gateway = FakeGateway()
     gateway.held = set(range(1_000))
-    calls = calls_of(gateway)
+    calls = make_call_manager(gateway)
     slow = [asyncio.create_task(calls.call(ADD, {"n": n})) for n in range(1_000)]
     assert await asyncio.gather(*(calls.call(ADD, {"n": -n}) for n in range(1, 100))) == [-n for n in range(1, 100)]
     gateway.held.clear()
     assert await asyncio.gather(*slow) == list(range(1_000))
-    assert max(gateway.named) == 100
+    assert max(gateway.result_request_sizes) == 100
     await calls.close()
 
 
 @pytest.mark.parametrize("lost", ["/runs", "/runs/results"])
 async def test_call_runs_once_even_if_response_is_lost(lost: str) -> None:
-    gateway = Gateway()
-    calls = calls_of(gateway)
+    gateway = FakeGateway()
+    calls = make_call_manager(gateway)
     assert await calls.call(ADD, {"n": 0}) == 0
     gateway.outage, gateway.requests = lost, []
     call = asyncio.create_task(calls.call(ADD, {"n": 1}))
@@ -125,16 +125,16 @@ async def test_call_runs_once_even_if_response_is_lost(lost: str) -> None:
 
 
 async def test_call_fails_immediately_if_gateway_was_never_reached() -> None:
-    gateway = Gateway()
+    gateway = FakeGateway()
     gateway.outage = "/runs"
     with pytest.raises(GatewayUnavailableError):
-        await calls_of(gateway).call(ADD, {"n": 1})
+        await make_call_manager(gateway).call(ADD, {"n": 1})
     assert gateway.requests == ["/runs"]
 
 
 async def test_call_cancelled_before_sending_is_not_sent() -> None:
-    gateway = Gateway()
-    calls = calls_of(gateway)
+    gateway = FakeGateway()
+    calls = make_call_manager(gateway)
     first = asyncio.create_task(calls.call(ADD, {"n": 1}))
     await wait_until(lambda: gateway.requests)
     unsent = asyncio.create_task(calls.call(ADD, {"n": 2}))
@@ -147,9 +147,9 @@ async def test_call_cancelled_before_sending_is_not_sent() -> None:
 
 async def test_cancelling_call_at_any_point_cancels_its_run() -> None:
     for turns in range(12):
-        gateway = Gateway()
+        gateway = FakeGateway()
         gateway.held = {1}
-        calls = calls_of(gateway)
+        calls = make_call_manager(gateway)
         call = asyncio.create_task(calls.call(ADD, {"n": 1}))
         for _ in range(turns):
             await asyncio.sleep(0)
@@ -161,15 +161,15 @@ async def test_cancelling_call_at_any_point_cancels_its_run() -> None:
 
 
 @pytest.mark.parametrize(
-    ("result", "error", "sentence"),
+    ("result", "error", "message"),
     [
         ({"state": "failed", "cause": "exit", "message": "no"}, FailureCause.EXIT, r"sums\.add \(run r\): no"),
         ({"state": "failed", "cause": "of a later version"}, FailureCause.ERROR, "the run failed"),
         ({"state": "cancelled"}, FailureCause.CANCELLED, "the run was cancelled"),
     ],
 )
-def test_failure_names_function_and_cause(result: dict[str, Any], error: FailureCause, sentence: str) -> None:
-    with pytest.raises(TaskFailedError, match=sentence) as raised:
+def test_failure_names_function_and_cause(result: dict[str, Any], error: FailureCause, message: str) -> None:
+    with pytest.raises(TaskFailedError, match=message) as raised:
         ADD.get_output(RunResult(run="r", **result))
     assert raised.value.cause is error
 
@@ -180,15 +180,15 @@ def test_error_for_result_no_longer_in_database_names_run() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "sentence"),
+    ("arguments", "message"),
     [
         ({"path": "a.png"}, "path of sums.add must be a list or another iterable .*, not a str; itertools.repeat"),
         ({"size": 64}, "size of sums.add must be a list .*, not a int"),
         ({}, "needs at least one iterable argument"),
     ],
 )
-def test_missing_or_non_iterable_map_arguments_are_rejected(arguments: dict[str, Any], sentence: str) -> None:
-    with pytest.raises(TypeError, match=sentence):
+def test_missing_or_non_iterable_map_arguments_are_rejected(arguments: dict[str, Any], message: str) -> None:
+    with pytest.raises(TypeError, match=message):
         ADD.zip_arguments(arguments, 1)
 
 

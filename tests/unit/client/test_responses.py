@@ -29,7 +29,7 @@ from warrener.core.errors import (
     WarrenerError,
 )
 
-AT = GatewayAddress("/run/gateway.sock", "http://warrener", "/run/gateway.sock", "")
+ADDRESS = GatewayAddress("/run/gateway.sock", "http://warrener", "/run/gateway.sock", "")
 WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
 
 
@@ -43,26 +43,26 @@ WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
 )  # fmt: skip
 def test_error_status_raises_matching_exception_with_gateway_message(status: int, error: type[WarrenerError]) -> None:
     with pytest.raises(error, match="because of this"):
-        responses.parse_response(httpx.Response(status, json={"problems": ["because of this"]}), AT)
+        responses.parse_response(httpx.Response(status, json={"problems": ["because of this"]}), ADDRESS)
 
 
 def test_all_workflow_problems_are_included_in_error() -> None:
     with pytest.raises(InvalidWorkflowError) as caught:
-        responses.parse_response(httpx.Response(422, json={"problems": ["one", "two"]}), AT)
+        responses.parse_response(httpx.Response(422, json={"problems": ["one", "two"]}), ADDRESS)
     assert caught.value.problems == ("one", "two")
 
 
 def test_response_from_other_server_is_not_mistaken_for_gateway() -> None:
     with pytest.raises(GatewayUnavailableError, match="not from a gateway"):
-        responses.parse_response(httpx.Response(502, text="<html>"), AT)
+        responses.parse_response(httpx.Response(502, text="<html>"), ADDRESS)
     with pytest.raises(GatewayUnavailableError, match="not from a gateway"):
-        responses.parse_response(httpx.Response(200, text="<html>"), AT)
+        responses.parse_response(httpx.Response(200, text="<html>"), ADDRESS)
     with pytest.raises(GatewayUnavailableError, match="not a valid gateway response"):
         responses.parse_view(RunDetailView, {"hello": 1})
 
 
 def test_missing_socket_error_suggests_warrener_up() -> None:
-    error = responses.build_unavailable_error(AT, httpx.ConnectError("[Errno 2] No such file or directory"))
+    error = responses.build_unavailable_error(ADDRESS, httpx.ConnectError("[Errno 2] No such file or directory"))
     assert "is `warrener up` running?" in str(error)
     assert "there is no such socket" in str(error)
 
@@ -117,10 +117,10 @@ def test_connection_error_in_fleet_suggests_serve_gateway(monkeypatch: pytest.Mo
 
 def test_refused_connection_is_not_retried_but_reset_is() -> None:
     for error, waits in ((httpx.ConnectError("refused"), False), (httpx.ReadError("reset"), True)):
-        pause_s = responses.RequestRetrier(HttpRequest("GET", "/runs"), overload_timeout_s=10).next_delay_s(
-            responses.build_unavailable_error(AT, error)
+        delay_s = responses.RequestRetrier(HttpRequest("GET", "/runs"), overload_timeout_s=10).next_delay_s(
+            responses.build_unavailable_error(ADDRESS, error)
         )
-        assert (pause_s is not None) == waits
+        assert (delay_s is not None) == waits
 
 
 @pytest.mark.parametrize(("lock", "waits"), [("living", True), ("dead", False), ("free", False)])
@@ -129,19 +129,19 @@ def test_client_waits_for_gateway_that_is_still_starting(lock: str, waits: bool,
     at = GatewayAddress("here", "http://warrener", str(tmp_path / "gateway.sock"), "")
     (tmp_path / address.UP_LOCK).write_text(process)
     error = responses.build_unavailable_error(at, httpx.ConnectError("refused"))
-    pause_s = responses.RequestRetrier(
+    delay_s = responses.RequestRetrier(
         HttpRequest("POST", "/runs", idempotent=False), overload_timeout_s=10
     ).next_delay_s(error)
-    assert (pause_s is not None) == waits
+    assert (delay_s is not None) == waits
     assert ("check its output" in str(error)) == waits
 
 
 def test_submission_gets_idempotency_key_before_first_try() -> None:
-    make_request = requests.build_submission(WORKFLOW, owner="ada", runs=[RunRequest()])
-    assert make_request.idempotent
-    assert len(json.loads(make_request.body)["key"]) == 20
+    request = requests.build_submission(WORKFLOW, owner="ada", runs=[RunRequest()])
+    assert request.idempotent
+    assert len(json.loads(request.body)["key"]) == 20
     other = requests.build_submission(WORKFLOW, owner="ada", runs=[RunRequest()])
-    assert json.loads(other.body)["key"] != json.loads(make_request.body)["key"]
+    assert json.loads(other.body)["key"] != json.loads(request.body)["key"]
     batch = requests.build_submission(WORKFLOW, owner="ada", runs=[RunRequest(key="a"), RunRequest()])
     assert [bool(run["key"]) for run in json.loads(batch.body)["runs"]] == [True, True]
 
@@ -158,14 +158,14 @@ def test_path_segments_are_escaped_and_cannot_traverse() -> None:
             requests.build_path("runs", name)
 
 
-def deep(levels: int = 5_000) -> list[Any]:
+def make_nested_list(levels: int = 5_000) -> list[Any]:
     found: list[Any] = []
     for _ in range(levels):
         found = [found]
     return found
 
 
-@pytest.mark.parametrize("wrong", [deep(), {1, 2}])
+@pytest.mark.parametrize("wrong", [make_nested_list(), {1, 2}])
 def test_params_that_are_not_json_serializable_are_rejected(wrong: object) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"params.*(JSON|nested more than 64 levels deep)"):
         requests.serialize_run(requests.build_run_request({"x": wrong}))  # type: ignore[dict-item]
@@ -177,24 +177,24 @@ def test_lone_surrogate_in_param_is_reported_with_its_path() -> None:
 
 
 def test_non_ascii_text_is_sent_as_utf8_and_lone_surrogate_escaped() -> None:
-    make_request = requests.build_submission(
+    request = requests.build_submission(
         {"workflow": "w", "tasks": "\ud800"}, owner="ada", runs=[{"params": {"name": "Щука"}}]
     )
-    assert isinstance(make_request.body, bytes)
-    assert "Щука".encode() in make_request.body
-    assert json.loads(make_request.body)["workflow"]["tasks"] == "\ud800"
+    assert isinstance(request.body, bytes)
+    assert "Щука".encode() in request.body
+    assert json.loads(request.body)["workflow"]["tasks"] == "\ud800"
 
 
 def test_too_deeply_nested_workflow_is_rejected() -> None:
     with pytest.raises(InvalidWorkflowError, match="the workflow: nested too deeply"):
-        requests.serialize_definition({"tasks": deep(200_000)})
+        requests.serialize_definition({"tasks": make_nested_list(200_000)})
 
 
 def test_runs_in_batch_can_be_mappings() -> None:
-    make_request = requests.build_submission(
+    request = requests.build_submission(
         {"workflow": "w"}, owner="ada", runs=[{"key": "a", "params": {"n": 1}}, {"key": "b"}]
     )
-    assert b'"runs":[{"key":"a","params":{"n":1}},{"key":"b"}]' in make_request.body  # type: ignore[operator]
+    assert b'"runs":[{"key":"a","params":{"n":1}},{"key":"b"}]' in request.body  # type: ignore[operator]
     with pytest.raises(InvalidWorkflowError, match="priority"):
         requests.build_submission({"workflow": "w"}, owner="ada", runs=[{"priority": 11}])
 
@@ -217,7 +217,7 @@ def test_gateway_address_is_read_from_environment(monkeypatch: pytest.MonkeyPatc
 # ── Overloaded gateway (HTTP 429) ──
 
 
-def too_many(retry_after: str | None) -> httpx.Response:
+def make_429_response(retry_after: str | None) -> httpx.Response:
     headers = {} if retry_after is None else {"Retry-After": retry_after}
     return httpx.Response(429, json={"problems": ["hands full"]}, headers=headers)
 
@@ -225,14 +225,14 @@ def too_many(retry_after: str | None) -> httpx.Response:
 @pytest.mark.parametrize(("given", "expected_s"), [("7", 7.0), (None, 2.0), ("Sat, 21 Nov 2026 13:00:00 GMT", 2.0)])
 def test_429_response_sets_retry_delay_from_header(given: str | None, expected_s: float) -> None:
     with pytest.raises(OverloadedError, match="hands full") as caught:
-        responses.parse_response(too_many(given), AT)
+        responses.parse_response(make_429_response(given), ADDRESS)
     assert caught.value.retry_after_s == expected_s
 
 
 def test_overloaded_request_backs_off_and_respects_retry_after() -> None:
-    for make_request in (HttpRequest("GET", "/runs"), HttpRequest("POST", "/dead-letters/1/replay", idempotent=False)):
-        tries = responses.RequestRetrier(make_request, overload_timeout_s=1000)
-        pauses = [tries.next_delay_s(OverloadedError("full", retry_after_s=2)) for _ in range(12)]
+    for request in (HttpRequest("GET", "/runs"), HttpRequest("POST", "/dead-letters/1/replay", idempotent=False)):
+        retrier = responses.RequestRetrier(request, overload_timeout_s=1000)
+        pauses = [retrier.next_delay_s(OverloadedError("full", retry_after_s=2)) for _ in range(12)]
         assert all(pause is not None and 2 <= pause <= 45 for pause in pauses)
         assert pauses[-1] >= 30
 

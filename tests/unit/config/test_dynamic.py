@@ -19,7 +19,7 @@ from warrener_services.cli.settings_reference import ALL_SETTINGS, format_value,
 
 
 @pytest.fixture(autouse=True)
-def _as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _reset_settings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     for name in [name for name in os.environ if name.startswith("WARRENER_")]:
         monkeypatch.delenv(name)
     yield
@@ -115,11 +115,11 @@ def test_unknown_preset_error_suggests_nearest_name(monkeypatch: pytest.MonkeyPa
         Settings.read()
 
 
-TUNED = (int, float, timedelta)
+NUMERIC_TYPES = (int, float, timedelta)
 
 
 @pytest.mark.parametrize(
-    "name", [name for name in Settings.model_fields if isinstance(getattr(Settings(), name), TUNED)
+    "name", [name for name in Settings.model_fields if isinstance(getattr(Settings(), name), NUMERIC_TYPES)
              and not isinstance(getattr(Settings(), name), bool)]
 )  # fmt: skip
 def test_every_numeric_setting_documents_its_trade_off(name: str) -> None:

@@ -14,35 +14,35 @@ from warrener.core.errors import InvalidSettingsError
 
 
 @pytest.fixture(autouse=True)
-def _empty(monkeypatch: pytest.MonkeyPatch) -> None:
+def _clear_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in [name for name in os.environ if name.startswith("WARRENER_")]:
         monkeypatch.delenv(name)
 
 
-def _written(path: Path, text: str, mode: int = 0o600) -> Path:
+def _write_file(path: Path, text: str, mode: int = 0o600) -> Path:
     path.write_text(text)
     path.chmod(mode)
     return path
 
 
 def test_setting_is_read_from_file_with_whitespace_stripped(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "  abc\n")))
-    monkeypatch.setenv("WARRENER_SHARDS_FILE", str(_written(tmp_path / "shards", "8\n")))
-    monkeypatch.setenv("WARRENER_STAGE_ROOTS_FILE", str(_written(tmp_path / "roots", "/a:/b\n")))
+    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_write_file(tmp_path / "token", "  abc\n")))
+    monkeypatch.setenv("WARRENER_SHARDS_FILE", str(_write_file(tmp_path / "shards", "8\n")))
+    monkeypatch.setenv("WARRENER_STAGE_ROOTS_FILE", str(_write_file(tmp_path / "roots", "/a:/b\n")))
     settings = Settings.read()
     assert (settings.token, settings.shards) == ("abc", 8)
     assert settings.stage_roots == (Path("/a"), Path("/b"))
 
 
 def test_variable_and_file_variable_are_mutually_exclusive(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc")))
+    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_write_file(tmp_path / "token", "abc")))
     monkeypatch.setenv("WARRENER_TOKEN", "def")
     with pytest.raises(InvalidSettingsError, match=r"^WARRENER_TOKEN_FILE: WARRENER_TOKEN is also set"):
         Settings.read()
 
 
 def test_empty_variable_counts_as_unset(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc")))
+    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_write_file(tmp_path / "token", "abc")))
     monkeypatch.setenv("WARRENER_TOKEN", "")
     monkeypatch.setenv("WARRENER_STORE_FILE", "")
     assert Settings.read().token == "abc"
@@ -54,7 +54,7 @@ def test_file_is_not_read_for_setting_passed_explicitly(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize(
-    ("text", "mode", "sentence"),
+    ("text", "mode", "message"),
     [
         ("abc", 0o644, "can be read by others; run: chmod 600 {path}"),
         ("", 0o600, "{path} is empty"),
@@ -64,11 +64,11 @@ def test_file_is_not_read_for_setting_passed_explicitly(monkeypatch: pytest.Monk
     ],
 )
 def test_world_readable_empty_or_multiline_file_is_rejected(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text: str, mode: int, sentence: str
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text: str, mode: int, message: str
 ) -> None:
-    path = _written(tmp_path / "token", text, mode)
+    path = _write_file(tmp_path / "token", text, mode)
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(path))
-    with pytest.raises(InvalidSettingsError, match="^WARRENER_TOKEN_FILE: .*" + re.escape(sentence.format(path=path))):
+    with pytest.raises(InvalidSettingsError, match="^WARRENER_TOKEN_FILE: .*" + re.escape(message.format(path=path))):
         Settings.read()
 
 
@@ -95,7 +95,7 @@ def test_missing_file_binary_file_and_directory_are_all_reported(
 def test_group_readable_file_and_world_readable_mounted_secret_are_accepted(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc", 0o640)))
+    monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_write_file(tmp_path / "token", "abc", 0o640)))
     assert Settings.read().token == "abc"
     (tmp_path / "token").chmod(0o444)
     monkeypatch.setattr(setting_files, "MOUNTED_SECRETS_DIR", tmp_path)
@@ -103,7 +103,7 @@ def test_group_readable_file_and_world_readable_mounted_secret_are_accepted(
 
 
 def test_invalid_value_error_names_file_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setenv("WARRENER_SHARDS_FILE", str(_written(tmp_path / "shards", "many")))
+    monkeypatch.setenv("WARRENER_SHARDS_FILE", str(_write_file(tmp_path / "shards", "many")))
     with pytest.raises(InvalidSettingsError, match=r"^WARRENER_SHARDS_FILE: "):
         Settings.read()
 

@@ -24,17 +24,17 @@ ACTIVE_STATES = frozenset(RunState) - FINAL_RUN_STATES
 
 
 @pytest.mark.parametrize("state", RunState)
-@pytest.mark.parametrize("what", RunTransition)
-def test_only_run_transitions_in_table_are_allowed(state: RunState, what: RunTransition) -> None:
-    if (state, what) in RUN_TRANSITIONS:
-        assert apply_run_transition(state, what) is RUN_TRANSITIONS[state, what]
+@pytest.mark.parametrize("transition", RunTransition)
+def test_only_run_transitions_in_table_are_allowed(state: RunState, transition: RunTransition) -> None:
+    if (state, transition) in RUN_TRANSITIONS:
+        assert apply_run_transition(state, transition) is RUN_TRANSITIONS[state, transition]
     else:
-        with pytest.raises(IllegalTransitionError, match=f"a run that is {state} cannot {what}"):
-            apply_run_transition(state, what)
+        with pytest.raises(IllegalTransitionError, match=f"a run that is {state} cannot {transition}"):
+            apply_run_transition(state, transition)
 
 
 def test_only_reopen_replan_and_queue_leave_final_state() -> None:
-    assert {what for (state, what) in RUN_TRANSITIONS if state in FINAL_RUN_STATES} == {
+    assert {transition for (state, transition) in RUN_TRANSITIONS if state in FINAL_RUN_STATES} == {
         RunTransition.REOPEN,
         RunTransition.REPLAN,
         RunTransition.QUEUE,

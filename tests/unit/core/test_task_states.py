@@ -21,19 +21,21 @@ from warrener.core.task_states import (
 PAIRS = list(itertools.product(TaskState, Transition))
 
 
-@pytest.mark.parametrize(("state", "what"), PAIRS)
-def test_only_transitions_in_table_are_allowed(state: TaskState, what: Transition) -> None:
-    if can_transition(state, what):
-        assert apply_transition(state, what) is TRANSITIONS[state, what]
+@pytest.mark.parametrize(("state", "transition"), PAIRS)
+def test_only_transitions_in_table_are_allowed(state: TaskState, transition: Transition) -> None:
+    if can_transition(state, transition):
+        assert apply_transition(state, transition) is TRANSITIONS[state, transition]
     else:
-        with pytest.raises(IllegalTransitionError, match=f"a task that is {state} cannot {what}"):
-            apply_transition(state, what)
+        with pytest.raises(IllegalTransitionError, match=f"a task that is {state} cannot {transition}"):
+            apply_transition(state, transition)
 
 
 def test_only_reopening_leaves_a_final_state() -> None:
-    assert {what for state, what in TRANSITIONS if state in FINAL_TASK_STATES} == {Transition.REOPEN}
-    assert {state for state, what in TRANSITIONS if what is Transition.REOPEN} <= FINAL_TASK_STATES
-    assert {after for (_, what), after in TRANSITIONS.items() if what is Transition.REOPEN} == {TaskState.WAITING}
+    assert {transition for state, transition in TRANSITIONS if state in FINAL_TASK_STATES} == {Transition.REOPEN}
+    assert {state for state, transition in TRANSITIONS if transition is Transition.REOPEN} <= FINAL_TASK_STATES
+    assert {after for (_, transition), after in TRANSITIONS.items() if transition is Transition.REOPEN} == {
+        TaskState.WAITING
+    }
 
 
 def test_every_state_can_be_reached_from_waiting() -> None:
@@ -57,14 +59,14 @@ def test_leased_states_are_in_flight_and_not_final() -> None:
 
 
 def test_every_transition_appears_in_table() -> None:
-    assert {what for _, what in TRANSITIONS} == set(Transition)
+    assert {transition for _, transition in TRANSITIONS} == set(Transition)
 
 
 def _reachable(start: TaskState) -> set[TaskState]:
-    seen, edge = {start}, [start]
-    while edge:
-        state = edge.pop()
+    seen, frontier = {start}, [start]
+    while frontier:
+        state = frontier.pop()
         after = {to for (origin, _), to in TRANSITIONS.items() if origin is state} - seen
         seen |= after
-        edge.extend(after)
+        frontier.extend(after)
     return seen

@@ -30,36 +30,36 @@ async def store(path: Path) -> AsyncIterator[Store]:
     await store.close()
 
 
-def beat(tx: Transaction) -> None:
+def write_heartbeat(tx: Transaction) -> None:
     tx.schedulers.record_heartbeat("one", "life")
 
 
 async def test_store_is_unavailable_while_database_file_is_missing(store: Store, path: Path) -> None:
     moved = path.rename(path.with_suffix(".away"))
-    for use in (store.transact(beat), store.read(lambda tx: tx.schedulers.list_all())):
+    for use in (store.transact(write_heartbeat), store.read(lambda tx: tx.schedulers.list_all())):
         with pytest.raises(
             StoreUnavailableError, match=r"was deleted or moved while Warrener had it open.*start Warrener again"
         ):
             await use
     moved.rename(path)
-    await store.transact(beat)
+    await store.transact(write_heartbeat)
 
 
 async def test_write_fails_if_database_directory_was_renamed(store: Store, path: Path) -> None:
     path.parent.rename(path.parent.with_name("old"))
     with pytest.raises(StoreUnavailableError, match="was deleted or moved"):
-        await store.transact(beat)
+        await store.transact(write_heartbeat)
 
 
 async def test_write_fails_if_database_file_was_replaced_by_backup(store: Store, path: Path) -> None:
     (path.parent / "backup").write_bytes(path.read_bytes())
     (path.parent / "backup").replace(path)
     with pytest.raises(StoreUnavailableError, match="was replaced by another file"):
-        await store.transact(beat)
+        await store.transact(write_heartbeat)
 
 
 async def test_invalid_utf8_raises_once_and_is_then_read_with_replacement(store: Store, path: Path) -> None:
-    await store.transact(beat)
+    await store.transact(write_heartbeat)
     with closing(sqlite3.connect(path)) as other, other:
         other.execute("UPDATE schedulers SET instance_id = CAST(x'6cff' AS TEXT)")
     with pytest.raises(StoreUnavailableError, match="Could not decode"):
@@ -69,9 +69,9 @@ async def test_invalid_utf8_raises_once_and_is_then_read_with_replacement(store:
 
 @pytest.mark.parametrize("content", [b"hello, I am no database at all\n" * 200, None])
 async def test_corrupt_database_is_rejected_at_startup_with_advice(path: Path, content: bytes | None) -> None:
-    whole = open_store(f"sqlite:///{path}")
-    await whole.migrate(shards=2)
-    await whole.close()
+    intact = open_store(f"sqlite:///{path}")
+    await intact.migrate(shards=2)
+    await intact.close()
     raw = path.read_bytes()
     path.write_bytes(content or raw[:4096] + bytes(len(raw) - 4096))
     store = open_store(f"sqlite:///{path}")
@@ -81,7 +81,7 @@ async def test_corrupt_database_is_rejected_at_startup_with_advice(path: Path, c
 
 
 async def test_stores_in_one_process_write_in_request_order(tmp_path: Path) -> None:
-    url, dispatch = f"sqlite:///{tmp_path / 'state.db'}", list[str]()
+    url, write_order = f"sqlite:///{tmp_path / 'state.db'}", list[str]()
     async with open_store(url) as busy, open_store(url) as other:
         await busy.migrate(shards=1)
         released = threading.Event()
@@ -89,8 +89,8 @@ async def test_stores_in_one_process_write_in_request_order(tmp_path: Path) -> N
         writes = [asyncio.ensure_future(busy.transact(lambda _: released.wait(30)))]
         for name in names:
             store = busy if name == "busy" else other
-            writes.append(asyncio.ensure_future(store.transact(lambda _, name=name: dispatch.append(name))))
+            writes.append(asyncio.ensure_future(store.transact(lambda _, name=name: write_order.append(name))))
         await other.read(lambda _: None)  # By the time this read returns, all writes are queued.
         released.set()
         await asyncio.gather(*writes)
-    assert dispatch == names
+    assert write_order == names

@@ -41,18 +41,18 @@ def deploy_forward(cluster: ClusterHarness) -> None:
     )
 
 
-def pass_day(cluster: ClusterHarness, created_s: dict[str, float]) -> None:
-    harness, coming = cluster.first_scheduler, sorted(created_s, key=created_s.__getitem__)
-    dispatcher = EventProcessor(harness.store, lambda: harness.now, harness.config.shards, harness.config.rng)
+def simulate_day(cluster: ClusterHarness, created_s: dict[str, float]) -> None:
+    harness, pending = cluster.first_scheduler, sorted(created_s, key=created_s.__getitem__)
+    processor = EventProcessor(harness.store, lambda: harness.now, harness.config.shards, harness.config.rng)
 
     def announce_next(tx: Transaction) -> None:
         with open_journal(tx, harness.now) as journal:
-            announce(journal, "default", [Announcement(f"granules/{coming.pop(0)}", "satellite")])
+            announce(journal, "default", [Announcement(f"granules/{pending.pop(0)}", "satellite")])
 
-    while coming:
-        cluster.run_for(created_s[coming[0]] - cluster.now_s)
+    while pending:
+        cluster.run_for(created_s[pending[0]] - cluster.now_s)
         harness.transact(announce_next)
-        run_sync(dispatcher.step())
+        run_sync(processor.step())
     cluster.run_for(WITHIN_S, until=lambda: sum(one.dispatch.task_name == "due" for one in cluster.starts) == DUE)
 
 
@@ -67,15 +67,15 @@ def test_no_granule_misses_deadline_while_bulk_work_progresses() -> None:
         cluster.submit(tasks, task_class="batch")
     created_s = {f"{n}/{rng.randint(300, 900)}": rng.uniform(0, DAY_S) for n in range(DUE)}
 
-    pass_day(cluster, created_s)
+    simulate_day(cluster, created_s)
 
     due = [one for one in cluster.starts if one.dispatch.task_name == "due"]
     assert sorted(one.dispatch.body["argv"][2] for one in due) == sorted(created_s)
     slowest_s = max(one.ends_s - created_s[one.dispatch.body["argv"][2]] for one in due)
     bulk_s = [one.at_s for one in cluster.starts if one.dispatch.task_name != "due" and one.at_s < DAY_S]
-    rest_s = max(after - before for before, after in pairwise([*bulk_s, DAY_S]))
+    max_gap_s = max(after - before for before, after in pairwise([*bulk_s, DAY_S]))
     # Print the measurements so that they appear in the test log.
-    print(f"{DUE} due, the slowest in {slowest_s:.0f} s; {len(bulk_s)} of the bulk, {rest_s:.0f} s apart at most")  # noqa: T201
+    print(f"{DUE} due, the slowest in {slowest_s:.0f} s; {len(bulk_s)} of the bulk, {max_gap_s:.0f} s apart at most")  # noqa: T201
     assert slowest_s <= WITHIN_S
-    assert rest_s <= 21 * 900 / SLOTS, "the floor gives the bulk one of 20 starts"
+    assert max_gap_s <= 21 * 900 / SLOTS, "the floor gives the bulk one of 20 starts"
     assert len(bulk_s) > SLOTS + DUE // 25

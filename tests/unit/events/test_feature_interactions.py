@@ -14,7 +14,7 @@ TODAY = {"workflow": "up", "runs": "TODAY"}
 TASK_OR_ITEM = pytest.mark.parametrize(("more", "key"), [({}, "k"), ({"for_each": ["k"]}, "{{ item }}")])
 
 
-def within(events_harness: EventsHarness, task: Any, name: str = "w", **top: Any) -> str:
+def start_in_child_run(events_harness: EventsHarness, task: Any, name: str = "w", **top: Any) -> str:
     return events_harness.start_run(
         {"a": {"workflow": "inner"}}, name, {"workflows": {"inner": {"tasks": {"a": task}}}, **top}
     )
@@ -102,7 +102,7 @@ def test_result_is_not_cached_under_key_of_different_work(events_harness: Events
 @pytest.mark.parametrize("scope", ["task", "workflow"])
 def test_same_named_sub_workflows_use_cache_scope_of_their_parents(events_harness: EventsHarness, scope: str) -> None:
     for name in ("one", "two", "one"):
-        within(events_harness, call(cache={"key": "k", "scope": scope}), name)
+        start_in_child_run(events_harness, call(cache={"key": "k", "scope": scope}), name)
         events_harness.finish_attempts()
     assert len(events_harness.dispatches) == 2
 
@@ -179,7 +179,7 @@ def test_occurrence_dropped_by_redeploy_counts_as_skipped_in_window(
 
 
 def test_wait_cycle_through_child_runs_is_detected(events_harness: EventsHarness) -> None:
-    runs = [within(events_harness, call(awaits={**TODAY, "workflow": "y"}), "x")]
+    runs = [start_in_child_run(events_harness, call(awaits={**TODAY, "workflow": "y"}), "x")]
     runs += [events_harness.start_run({"b": call(), "a": call(needs=["b"], awaits={**TODAY, "workflow": "x"})}, "y")]
     events_harness.finish_attempts()
     events_harness.advance_and_settle(seconds=2)
@@ -200,16 +200,18 @@ def test_self_in_child_run_refers_to_parent_workflow(events_harness: EventsHarne
     events_harness.finish_attempts(events_harness.start_run({"a": call()}), cause="error")
     events_harness.advance_and_settle()
     assert (
-        events_harness.get_run(within(events_harness, call(awaits={"workflow": "self", "runs": "LAST_RUN"}))).state
+        events_harness.get_run(
+            start_in_child_run(events_harness, call(awaits={"workflow": "self", "runs": "LAST_RUN"}))
+        ).state
         == "failed"
     )
 
 
 def test_priority_inheritance_passes_through_child_run(events_harness: EventsHarness) -> None:
-    maker = events_harness.start_run({"a": job(produces="d")}, "maker")
-    within(events_harness, call(awaits={"dataset": "d"}), "up")
+    producer = events_harness.start_run({"a": job(produces="d")}, "maker")
+    start_in_child_run(events_harness, call(awaits={"dataset": "d"}), "up")
     events_harness.start_run({"a": call(priority=9, awaits=TODAY)})
-    assert events_harness.get_task(maker).priority == 9
+    assert events_harness.get_task(producer).priority == 9
 
 
 @pytest.mark.parametrize("has_tried", [False, True])
@@ -233,7 +235,7 @@ def test_rerun_drops_previously_inherited_priority(events_harness: EventsHarness
     assert events_harness.get_task(up).priority == 1
 
 
-def triggered(events_harness: EventsHarness, *paths: str, **on: Any) -> None:
+def deploy_and_announce(events_harness: EventsHarness, *paths: str, **on: Any) -> None:
     events_harness.deploy_workflow(
         "w", on={"datasets": "a", "params": {"got": "{{ announcements }}"}, **on}, params={"got": []}
     )
@@ -242,7 +244,7 @@ def triggered(events_harness: EventsHarness, *paths: str, **on: Any) -> None:
         events_harness.advance_and_settle()
 
 
-def taken(events_harness: EventsHarness) -> list[str]:
+def list_consumed_announcements(events_harness: EventsHarness) -> list[str]:
     events_harness.advance_and_settle(minutes=2)
     runs = (json.loads(run.params)["got"] for run in events_harness.list_runs_of("w"))
     return [" ".join("{dataset}/{partition}".format(**one) for one in got) for got in runs]
@@ -261,25 +263,25 @@ def taken(events_harness: EventsHarness) -> list[str]:
 def test_pending_announcements_follow_new_trigger_rule(
     events_harness: EventsHarness, old: Any, new: Any, runs: list[str]
 ) -> None:
-    triggered(events_harness, "a/1", "a/2", **old)
-    triggered(events_harness, **new)
-    assert taken(events_harness) == runs
+    deploy_and_announce(events_harness, "a/1", "a/2", **old)
+    deploy_and_announce(events_harness, **new)
+    assert list_consumed_announcements(events_harness) == runs
 
 
 @pytest.mark.parametrize("on", [{"throttle": {"max": 1, "per": 60}}, {"consume": "latest"}])
 def test_no_run_starts_with_partial_data_after_retraction(events_harness: EventsHarness, on: Any) -> None:
-    triggered(events_harness, "a/1", "b/1", "a/2", "b/2", datasets=["a", "b"], **on)
+    deploy_and_announce(events_harness, "a/1", "b/1", "a/2", "b/2", datasets=["a", "b"], **on)
     events_harness.client.retract("b/2")
     events_harness.finish_attempts()
-    assert taken(events_harness) == ["a/1 b/1"]
+    assert list_consumed_announcements(events_harness) == ["a/1 b/1"]
     events_harness.client.announce("b/2")
-    assert taken(events_harness) == ["a/1 b/1", "a/2 b/2"]
+    assert list_consumed_announcements(events_harness) == ["a/1 b/1", "a/2 b/2"]
 
 
 def test_replayed_announcement_does_not_supersede_newer_one(events_harness: EventsHarness) -> None:
-    triggered(events_harness, "a/1", consume="latest", logical_time="{{ partition }}")
-    triggered(events_harness, "a/2", "a/3", consume="latest")
+    deploy_and_announce(events_harness, "a/1", consume="latest", logical_time="{{ partition }}")
+    deploy_and_announce(events_harness, "a/2", "a/3", consume="latest")
     events_harness.client.replay_deliveries("trigger", "w")
     events_harness.advance_and_settle()
     events_harness.finish_attempts()
-    assert taken(events_harness) == ["a/2", "a/3"]
+    assert list_consumed_announcements(events_harness) == ["a/2", "a/3"]

@@ -32,7 +32,7 @@ COORDINATOR = """<coordinator-app name="c" frequency="${every}" start="${start}"
 </property></configuration></workflow></action></coordinator-app>"""
 
 
-def imported(directory: Path, parts: str = "", **given: str) -> ImportResult:
+def import_coordinator(directory: Path, parts: str = "", **given: str) -> ImportResult:
     (directory / "w").mkdir()
     (directory / "w/workflow.xml").write_text(WORKFLOW)
     (directory / "c.xml").write_text(COORDINATOR % parts)
@@ -50,13 +50,13 @@ def inputs(**events: str) -> str:
     return f"<input-events>{every}</input-events>"
 
 
-def fire(events_harness: EventsHarness, made: ImportResult) -> None:
+def deploy_and_advance(events_harness: EventsHarness, made: ImportResult) -> None:
     events_harness.add_workers(make_job_worker("j", slots=9))
     events_harness.client.deploy(made.definition)
     events_harness.advance_and_settle(hours=1)
 
 
-def work(events_harness: EventsHarness, *days: str) -> list[str]:
+def announce_days(events_harness: EventsHarness, *days: str) -> list[str]:
     """Announce the given days, finish the tasks that awaited them, and return the arguments of the started actions."""
     for day in days:
         events_harness.client.announce(f"d/2026-{day[:2]}-{day[2:]}T00:00Z")
@@ -74,12 +74,12 @@ def test_apache_examples_wait_for_three_done_flags_and_announce_output(
 ) -> None:
     made = import_application(f"{file}.xml", ConfinedDirectory(APACHE), given=GIVEN)
     assert made.definition["tasks"]["action"].get("deadline") == ("30m" if "sla" in file else None)
-    fire(events_harness, made)
+    deploy_and_advance(events_harness, made)
     assert not events_harness.list_in_flight()
     assert sorted(f"{one.location}/{one.done_marker}" for one in events_harness.answer_sensor_checks("present")) == [
         f"file:///user/ada/x/input-data/rawLogs/2026/03/01/{time}/_SUCCESS" for time in ("12/20", "12/40", "13/00")
     ]
-    work(events_harness)
+    announce_days(events_harness)
     events_harness.finish_attempts()
     assert (
         events_harness.client.get_dataset("aggregated-logs/2026-03-01T13:00Z")
@@ -105,9 +105,9 @@ def test_duplicate_input_name_is_rejected() -> None:
 def test_action_waits_for_its_dataset_instances_and_receives_them(
     events_harness: EventsHarness, tmp_path: Path, calls: str, days: str
 ) -> None:
-    fire(events_harness, imported(tmp_path, inputs(a=calls), value="${coord:dataIn('a')}"))
-    assert work(events_harness, *days.split()[1:]) == []
-    assert work(events_harness, days[:4]) == [",".join(f"s3:{day}" for day in days.split())]
+    deploy_and_advance(events_harness, import_coordinator(tmp_path, inputs(a=calls), value="${coord:dataIn('a')}"))
+    assert announce_days(events_harness, *days.split()[1:]) == []
+    assert announce_days(events_harness, days[:4]) == [",".join(f"s3:{day}" for day in days.split())]
 
 
 @pytest.mark.parametrize("root", ["s3:", "/data/"])
@@ -115,8 +115,8 @@ def test_instances_before_initial_instance_are_not_awaited(
     events_harness: EventsHarness, tmp_path: Path, root: str
 ) -> None:
     value = "${coord:formatTime(coord:dateOffset(coord:nominalTime(), -1, 'DAY'), \"yyyyMMdd'T'HH\")}"
-    fire(events_harness, imported(tmp_path, inputs(a="current(-20)"), value=value, root=root))
-    assert work(events_harness) == ["20260228T13"]
+    deploy_and_advance(events_harness, import_coordinator(tmp_path, inputs(a="current(-20)"), value=value, root=root))
+    assert announce_days(events_harness) == ["20260228T13"]
 
 
 @pytest.mark.parametrize("minutes", [0, 2])
@@ -124,8 +124,11 @@ def test_instances_before_initial_instance_are_not_awaited(
 def test_one_input_satisfies_or_logic(events_harness: EventsHarness, tmp_path: Path, state: str, minutes: int) -> None:
     logic = '<input-logic><or><data-in dataset="a" min="2"/><data-in dataset="b"/></or></input-logic>'
     controls = "<controls><timeout>1</timeout></controls>"
-    fire(events_harness, imported(tmp_path, controls + inputs(a="current(-2)..current(0)", b="current(5)") + logic))
-    assert (work(events_harness, "0227"), work(events_harness, "0301")) == ([], ["x"])
+    deploy_and_advance(
+        events_harness,
+        import_coordinator(tmp_path, controls + inputs(a="current(-2)..current(0)", b="current(5)") + logic),
+    )
+    assert (announce_days(events_harness, "0227"), announce_days(events_harness, "0301")) == ([], ["x"])
     for _ in range(3 * minutes):
         events_harness.advance_and_settle(seconds=20)
     for _ in range(3):
@@ -143,7 +146,9 @@ def test_one_input_satisfies_or_logic(events_harness: EventsHarness, tmp_path: P
     ],
 )  # fmt: skip
 def test_frequency_is_converted_to_schedule(tmp_path: Path, every: str, fields: Any) -> None:
-    assert imported(tmp_path, every=every, zone="Europe/Berlin").definition["schedule"].items() >= fields.items()
+    assert (
+        import_coordinator(tmp_path, every=every, zone="Europe/Berlin").definition["schedule"].items() >= fields.items()
+    )
 
 
 @pytest.mark.parametrize(
@@ -155,26 +160,27 @@ def test_frequency_is_converted_to_schedule(tmp_path: Path, every: str, fields: 
     ],
 )  # fmt: skip
 def test_unsupported_line_is_reported_and_action_fails(tmp_path: Path, parts: str, description: str) -> None:
-    made = imported(tmp_path, parts)
+    made = import_coordinator(tmp_path, parts)
     assert [str(one.line) for one in made.report if one.status == "unsupported"] == ["c.xml:4"]
     assert description in made.definition["tasks"]["action"]["job"]["shell"]
 
 
 def test_dataset_can_have_same_uri_for_all_instances(events_harness: EventsHarness, tmp_path: Path) -> None:
-    imported(tmp_path)
+    import_coordinator(tmp_path)
     (tmp_path / "c.xml").write_text(COORDINATOR.replace("${MONTH}${DAY}", "all") % inputs(a="current(0)"))
     given = GIVEN | {"every": "60", "zone": "UTC", "value": "${coord:dataIn('a')}"}
-    fire(events_harness, import_application("c.xml", ConfinedDirectory(tmp_path), given=given))
-    assert work(events_harness, "0301") == ["s3:all"]
+    deploy_and_advance(events_harness, import_application("c.xml", ConfinedDirectory(tmp_path), given=given))
+    assert announce_days(events_harness, "0301") == ["s3:all"]
 
 
 def test_concurrency_control_limits_runs(events_harness: EventsHarness, tmp_path: Path) -> None:
-    fire(
-        events_harness, imported(tmp_path, "<controls><concurrency>2</concurrency></controls>" + inputs(a="current(0)"))
+    deploy_and_advance(
+        events_harness,
+        import_coordinator(tmp_path, "<controls><concurrency>2</concurrency></controls>" + inputs(a="current(0)")),
     )
     events_harness.advance_and_settle(hours=4)
     assert len(events_harness.list_runs_of("c")) == 2
-    work(events_harness, "0301")
+    announce_days(events_harness, "0301")
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
     assert [one.state for one in events_harness.list_occurrences("default/c")] == ["started"] * 4 + ["waiting"]
@@ -192,7 +198,7 @@ def test_execution_and_throttle_controls_determine_queue(
     events_harness: EventsHarness, tmp_path: Path, execution: str, throttle: int, states: str
 ) -> None:
     controls = f"<controls><execution>{execution}</execution><throttle>{throttle}</throttle></controls>"
-    fire(events_harness, imported(tmp_path, controls))
+    deploy_and_advance(events_harness, import_coordinator(tmp_path, controls))
     events_harness.advance_and_settle(hours=4)
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
@@ -200,7 +206,7 @@ def test_execution_and_throttle_controls_determine_queue(
 
 
 def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp_path: Path) -> None:
-    events_harness.client.deploy(imported(tmp_path).definition)
+    events_harness.client.deploy(import_coordinator(tmp_path).definition)
     member = f"""<coordinator name="%s" enabled="%s"><app-path>/{tmp_path.name}/c.xml</app-path><configuration>
     <property><name>value</name><value>%s</value></property></configuration></coordinator>"""
     members = "".join(member % (name, name != "off", name) for name in ("a", "b", "off"))
@@ -212,10 +218,10 @@ def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp
     assert [one.workflow for one in events_harness.client.pause_schedules("all")] == ["all-a", "all-b"]
     events_harness.add_workers(make_job_worker("j", slots=9))
     events_harness.advance_and_settle(hours=1)
-    assert work(events_harness) == ["x"]
+    assert announce_days(events_harness) == ["x"]
     events_harness.client.resume_schedules("all")
     events_harness.advance_and_settle()
-    assert sorted(work(events_harness)) == ["a", "b", "x"]
+    assert sorted(announce_days(events_harness)) == ["a", "b", "x"]
     with pytest.raises(InvalidRequestError, match="no schedule has the label"):
         events_harness.client.pause_schedules("al")
 
@@ -235,15 +241,19 @@ def test_shifting_by_days_keeps_wall_time_but_by_hours_does_not() -> None:
 
 def test_sentinel_maximum_values_become_no_limit(events_harness: EventsHarness, tmp_path: Path) -> None:
     controls = "".join(f"<{name}>2147483647</{name}>" for name in ("timeout", "concurrency", "throttle"))
-    made = imported(tmp_path, f"<controls>{controls}</controls>" + inputs(a="current(0)"), end="2999-01-01T00:00Z")
+    made = import_coordinator(
+        tmp_path, f"<controls>{controls}</controls>" + inputs(a="current(0)"), end="2999-01-01T00:00Z"
+    )
     assert "until" not in made.definition["schedule"]
     assert made.definition["schedule"]["overlap"] == "allow"
-    fire(events_harness, made)
-    assert work(events_harness, "0301") == ["x"]
+    deploy_and_advance(events_harness, made)
+    assert announce_days(events_harness, "0301") == ["x"]
 
 
 def test_hour_24_is_end_of_day(tmp_path: Path) -> None:
-    assert imported(tmp_path, end="2026-12-31T24:00Z").definition["schedule"]["until"] == "2027-01-01T00:00:00Z"
+    assert (
+        import_coordinator(tmp_path, end="2026-12-31T24:00Z").definition["schedule"]["until"] == "2027-01-01T00:00:00Z"
+    )
 
 
 @pytest.mark.parametrize(
@@ -260,7 +270,9 @@ def test_hour_24_is_end_of_day(tmp_path: Path) -> None:
     ],
 )
 def test_month_and_day_lengths_follow_time_zone(tmp_path: Path, call: str, zone: str, time: str, expected: str) -> None:
-    template = imported(tmp_path, value=f"${{coord:{call}}}", zone=zone).definition["tasks"]["action"]["params"]["got"]
+    template = import_coordinator(tmp_path, value=f"${{coord:{call}}}", zone=zone).definition["tasks"]["action"][
+        "params"
+    ]["got"]
     assert (
         compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, RenderBudget(EvaluationBudget()))
         == expected
@@ -275,7 +287,9 @@ def test_month_and_day_lengths_follow_time_zone(tmp_path: Path, call: str, zone:
     ],
 )
 def test_coordinator_waits_for_every_day_of_its_month(events_harness: EventsHarness, tmp_path: Path, end: str) -> None:
-    fire(events_harness, imported(tmp_path, inputs(a=f"current(0)..{end}"), value="${coord:dataIn('a')}"))
+    deploy_and_advance(
+        events_harness, import_coordinator(tmp_path, inputs(a=f"current(0)..{end}"), value="${coord:dataIn('a')}")
+    )
     days = [f"03{day:02}" for day in range(1, 32)]
-    assert work(events_harness, *days[:-1]) == []
-    assert work(events_harness, days[-1]) == [",".join(f"s3:{day}" for day in reversed(days))]
+    assert announce_days(events_harness, *days[:-1]) == []
+    assert announce_days(events_harness, days[-1]) == [",".join(f"s3:{day}" for day in reversed(days))]

@@ -97,9 +97,9 @@ def test_validator_accepts_crate_and_rejects_damaged_one(
         write_document(json.loads(crate), tmp_path / str(n))
         argv += [str(tmp_path / str(n)), profile]
     output = subprocess.run(argv, stdout=subprocess.PIPE, text=True, check=True).stdout
-    as_it_is, set_back, damaged = json.loads(output.splitlines()[0])
-    assert (as_it_is, set_back) == ([], [])
-    assert "A HowToStep must refer to its corresponding tool via workExample" in damaged
+    original_errors, downgraded_errors, damaged_errors = json.loads(output.splitlines()[0])
+    assert (original_errors, downgraded_errors) == ([], [])
+    assert "A HowToStep must refer to its corresponding tool via workExample" in damaged_errors
 
 
 def test_secrets_and_tokens_are_redacted(events_harness: EventsHarness) -> None:

@@ -19,7 +19,7 @@ from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.timetables.windows import parse_window
 
 
-def waiter(events_harness: EventsHarness, runs: str, **more: Any) -> str:
+def start_waiting_run(events_harness: EventsHarness, runs: str, **more: Any) -> str:
     return events_harness.start_run(
         {"a": call(awaits={"workflow": "up", "runs": runs, **more}), "b": call(needs=["a"])}
     )
@@ -52,7 +52,7 @@ def test_window_counts_existing_expected_and_pre_start_occurrences(
     events_harness.advance_to("12:30")
     events_harness.finish_attempts()
     events_harness.advance_to("13:00")
-    run = waiter(events_harness, "HOUR-3..HOUR", before_first="ignore")
+    run = start_waiting_run(events_harness, "HOUR-3..HOUR", before_first="ignore")
     assert "1 of 4, 2 before the first run; missing: 2026-03-01T13:30:00Z (expected)" in events_harness.explain(run)
     # The window was already resolved, so the added times do not join it.
     events_harness.deploy_workflow("up", schedule="15,30,45 * * * *")
@@ -69,7 +69,7 @@ def test_window_counts_existing_expected_and_pre_start_occurrences(
 )
 def test_before_first_rule_applies_and_backfill_ends_wait(events_harness: EventsHarness, rule: str, state: str) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
-    run = waiter(events_harness, "TODAY-1", before_first=rule)
+    run = start_waiting_run(events_harness, "TODAY-1", before_first=rule)
     assert events_harness.get_task(run).state == state
     events_harness.client.create_backfill("up", "2026-02-28", "2026-02-28")
     events_harness.advance_and_settle()
@@ -80,7 +80,7 @@ def test_before_first_rule_applies_and_backfill_ends_wait(events_harness: Events
 @pytest.mark.parametrize(("rule", "state"), [("ok", "dispatched"), ("fail", "upstream_failed")])
 def test_skipped_occurrence_ends_wait_according_to_rule(events_harness: EventsHarness, rule: str, state: str) -> None:
     events_harness.deploy_workflow("up", schedule={"cron": "30 * * * *", "misfire": "skip"})
-    run = waiter(events_harness, "HOUR", skipped=rule)
+    run = start_waiting_run(events_harness, "HOUR", skipped=rule)
     events_harness.advance_to("12:50")
     assert events_harness.get_task(run).state == state
 
@@ -96,20 +96,23 @@ def test_archived_run_counts_with_its_final_state(
     events_harness.advance_to("12:30")
     events_harness.finish_attempts(**({"cause": cause} if cause else {}))
     events_harness.advance_to("13:00")
-    (fire,) = events_harness.client.list_occurrences("up").occurrences
-    events_harness.archive(fire.run)
-    assert events_harness.get_task(waiter(events_harness, "HOUR-1", skipped=skipped)).state == state
+    (occurrence,) = events_harness.client.list_occurrences("up").occurrences
+    events_harness.archive(occurrence.run)
+    assert events_harness.get_task(start_waiting_run(events_harness, "HOUR-1", skipped=skipped)).state == state
     assert events_harness.client.list_occurrences("up").occurrences[0].run_state == end
 
 
 def test_failed_run_fails_waiting_tasks_unless_they_wait_for_rerun(events_harness: EventsHarness) -> None:
     up = events_harness.start_run({"a": call()}, "up")
-    run, hoping = waiter(events_harness, "TODAY"), waiter(events_harness, "TODAY", failed="wait")
+    run, waiting_for_rerun = (
+        start_waiting_run(events_harness, "TODAY"),
+        start_waiting_run(events_harness, "TODAY", failed="wait"),
+    )
     events_harness.finish_attempts(cause="error")
     assert (
         events_harness.get_run(run).state,
         events_harness.get_task(run).state,
-        events_harness.get_task(hoping).state,
+        events_harness.get_task(waiting_for_rerun).state,
     ) == (
         "failed",
         "upstream_failed",
@@ -121,7 +124,10 @@ def test_failed_run_fails_waiting_tasks_unless_they_wait_for_rerun(events_harnes
     for one in (up, run):
         events_harness.send_command(one, "rerun")
     events_harness.finish_attempts(up)
-    assert (events_harness.get_task(run).state, events_harness.get_task(hoping).state) == ("dispatched", "dispatched")
+    assert (events_harness.get_task(run).state, events_harness.get_task(waiting_for_rerun).state) == (
+        "dispatched",
+        "dispatched",
+    )
 
 
 @pytest.mark.parametrize(
@@ -132,7 +138,7 @@ def test_last_run_and_last_success_select_correct_run(events_harness: EventsHarn
     for report in ({}, {"cause": "error"}):
         events_harness.finish_attempts(events_harness.start_run({"a": call()}, "up"), **report)
         events_harness.advance_and_settle()
-    assert events_harness.get_task(waiter(events_harness, runs)).state == state
+    assert events_harness.get_task(start_waiting_run(events_harness, runs)).state == state
 
 
 def test_wait_timeout_survives_restart_and_alerts_at_half_time(events_harness: EventsHarness) -> None:
@@ -153,7 +159,7 @@ def test_window_without_occurrence_is_rejected_at_deploy_and_fails_at_runtime(ev
     events_harness.deploy_workflow("up", schedule="0 0 * * FRI")
     with pytest.raises(InvalidRequestError, match=r"awaits\[0\]: TODAY can never be met"):
         events_harness.deploy_workflow("w", schedule="@daily", awaits={"workflow": "up", "runs": "TODAY"})
-    assert "can never be met" in events_harness.get_task(waiter(events_harness, "TODAY")).message
+    assert "can never be met" in events_harness.get_task(start_waiting_run(events_harness, "TODAY")).message
 
 
 def test_wait_cycles_are_detected_among_workflows_and_among_runs(events_harness: EventsHarness) -> None:
@@ -162,7 +168,7 @@ def test_wait_cycles_are_detected_among_workflows_and_among_runs(events_harness:
         events_harness.deploy_workflow("y", awaits={"workflow": "x", "runs": "TODAY"})
     events_harness.deploy_workflow("y", awaits={"workflow": "x", "runs": "TODAY-1"})
     runs = (
-        waiter(events_harness, "TODAY"),
+        start_waiting_run(events_harness, "TODAY"),
         events_harness.start_run({"a": call(awaits={"workflow": "w", "runs": "TODAY"})}, "up"),
     )
     assert [events_harness.get_run(run).state for run in runs] == ["failed"] * 2
@@ -187,7 +193,9 @@ def test_priority_is_inherited_transitively_until_waiting_task_is_cancelled(even
 def test_at_least_applies_even_if_members_are_ignored(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     assert (
-        events_harness.get_task(waiter(events_harness, "TODAY-9..TODAY-3", at_least=5, before_first="ignore")).state
+        events_harness.get_task(
+            start_waiting_run(events_harness, "TODAY-9..TODAY-3", at_least=5, before_first="ignore")
+        ).state
         == "upstream_failed"
     )
 
@@ -196,7 +204,7 @@ def test_pending_backfill_times_are_expected_until_backfill_ends(events_harness:
     events_harness.deploy_workflow("up", schedule="@daily")
     backfill = events_harness.client.create_backfill("up", "2026-02-25", "2026-02-28")
     events_harness.advance_and_settle()
-    run = waiter(events_harness, "TODAY-1", before_first="ignore")
+    run = start_waiting_run(events_harness, "TODAY-1", before_first="ignore")
     assert events_harness.get_task(run).message == "waiting for up in TODAY-1"
     events_harness.client.cancel_backfill(backfill.id)
     events_harness.advance_and_settle()
@@ -205,7 +213,7 @@ def test_pending_backfill_times_are_expected_until_backfill_ends(events_harness:
 
 def test_wait_follows_occurrence_moved_by_redeploy(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="0 14 * * *")
-    run = waiter(events_harness, "TODAY")
+    run = start_waiting_run(events_harness, "TODAY")
     events_harness.deploy_workflow("up", schedule="0 15 * * *")
     assert "2026-03-01T15:00:00Z (expected) (recomputed for workflow version 2)" in events_harness.explain(run)
     events_harness.advance_to("15:00")
@@ -220,7 +228,7 @@ def decision(events_harness: EventsHarness, runs: str, **more: Any) -> str:
     return "passes" if events_harness.get_task(run).state == "ready" else str(events_harness.get_task(run).state)
 
 
-def clean_up(events_harness: EventsHarness) -> None:
+def apply_retention(events_harness: EventsHarness) -> None:
     """Delete every run of the workflow `up`, as retention would, and compact all occurrences."""
     events_harness.advance_and_settle()
     for shard in {run.shard for run in events_harness.list_runs_of("up")}:
@@ -239,7 +247,7 @@ def test_missing_history_is_tolerated_by_default_only_for_own_workflow(
     events_harness: EventsHarness, runs: str
 ) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
-    run = waiter(events_harness, runs)
+    run = start_waiting_run(events_harness, runs)
     assert (events_harness.get_task(run).state, "before_first: ignore" in events_harness.get_task(run).message) == (
         "upstream_failed",
         True,
@@ -271,7 +279,7 @@ def test_retention_does_not_change_window_results(events_harness: EventsHarness,
         assert decision(events_harness, "HOUR-1", before_first="ignore") == "upstream_failed"
         assert decision(events_harness, "HOUR-2", before_first="ignore", skipped="ok") == "upstream_failed"
         assert decision(events_harness, "HOUR-1", skipped="ok") == "passes"
-        clean_up(events_harness)
+        apply_retention(events_harness)
 
 
 def test_failed_backfill_stays_failed_after_retention(events_harness: EventsHarness) -> None:
@@ -280,7 +288,7 @@ def test_failed_backfill_stays_failed_after_retention(events_harness: EventsHarn
     for report in ({}, {"cause": "error"}):
         events_harness.advance_and_settle()
         events_harness.finish_attempts(**report)
-    clean_up(events_harness)
+    apply_retention(events_harness)
     lenient = {"before_first": "ignore", "skipped": "ok"}
     assert [decision(events_harness, runs, **lenient) for runs in ("TODAY-2", "TODAY-1")] == [
         "passes",
@@ -293,7 +301,7 @@ def test_purged_outcome_satisfies_no_window(events_harness: EventsHarness, monke
     for report in ({"cause": "error"}, {"cause": "error"}, {}):
         events_harness.finish_attempts(events_harness.start_run({"a": call()}, "up"), **report)
         events_harness.advance_and_settle()
-    clean_up(events_harness)
+    apply_retention(events_harness)
     windows = "LAST_RUN", "LAST_RUN-2", "TODAY"
     states = [decision(events_harness, runs, before_first="ignore", skipped="ok") for runs in windows]
     assert states == ["passes", "upstream_failed", "upstream_failed"]
@@ -319,7 +327,7 @@ def test_window_waits_for_backfill_that_repairs_it(events_harness: EventsHarness
         events_harness.finish_attempts(cause="error")
     events_harness.client.create_backfill("up", "2026-02-26", "2026-02-28", **{how: True})
     events_harness.advance_and_settle()
-    run = waiter(events_harness, runs)
+    run = start_waiting_run(events_harness, runs)
     for _ in range(3):
         assert events_harness.get_task(run).state == "deferred"
         events_harness.finish_attempts()
@@ -334,7 +342,7 @@ def test_window_waits_for_retry(events_harness: EventsHarness, runs: str) -> Non
         events_harness.finish_attempts(up := events_harness.start_run({"a": call()}, "up"), **report)
         events_harness.advance_and_settle()
     events_harness.send_command(up, "rerun")
-    run = waiter(events_harness, runs)
+    run = start_waiting_run(events_harness, runs)
     assert events_harness.get_task(run).state == "deferred"
     events_harness.finish_attempts(up, cause="error")
     assert events_harness.get_task(run).state == "upstream_failed"
@@ -342,7 +350,7 @@ def test_window_waits_for_retry(events_harness: EventsHarness, runs: str) -> Non
 
 def test_requested_retry_counts_before_scheduler_has_processed_it(events_harness: EventsHarness) -> None:
     up = events_harness.start_run({"a": call()}, "up")
-    run = waiter(events_harness, "TODAY")
+    run = start_waiting_run(events_harness, "TODAY")
     events_harness.deliver(
         events_harness.workers[next(iter(events_harness.workers))].report(
             events_harness.list_in_flight()[0], AttemptOutcome.FAILED, cause="error"

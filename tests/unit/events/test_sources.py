@@ -15,7 +15,7 @@ def source(events_harness: EventsHarness, **rule: Any) -> None:
     events_harness.client.apply_sources({"sources": {"s": {"map": {"announce": "a/{{ event.id }}"}, **rule}}})
 
 
-def ingested(events_harness: EventsHarness, *bodies: str) -> list[str]:
+def ingest_and_get_outcomes(events_harness: EventsHarness, *bodies: str) -> list[str]:
     events_harness.client.ingest("s", bodies)
     events_harness.advance_and_settle()
     return [one.outcome for one in reversed(events_harness.client.list_deliveries("source", "s", limit=len(bodies)))]
@@ -35,7 +35,7 @@ def test_invalid_event_becomes_dead_letter_without_blocking_others(
     events_harness: EventsHarness, body: str, description: str
 ) -> None:
     source(events_harness, filter="event.id != 0", key="event.id")
-    assert ingested(events_harness, body, '{"id": 1}', '{"id": 0}', '{"id": 1}') == [
+    assert ingest_and_get_outcomes(events_harness, body, '{"id": 1}', '{"id": 0}', '{"id": 1}') == [
         "dead",
         "accepted",
         "filtered",
@@ -46,7 +46,7 @@ def test_invalid_event_becomes_dead_letter_without_blocking_others(
 
 def test_deduplication_key_expires_and_duplicates_do_not_extend_it(events_harness: EventsHarness) -> None:
     source(events_harness, key="event.id", expire=2.5)
-    assert [ingested(events_harness, '{"id": 1}')[0] for _ in range(5)] == [
+    assert [ingest_and_get_outcomes(events_harness, '{"id": 1}')[0] for _ in range(5)] == [
         "accepted",
         "duplicate",
         "duplicate",
@@ -57,7 +57,7 @@ def test_deduplication_key_expires_and_duplicates_do_not_extend_it(events_harnes
 
 def test_dead_letters_are_retained_and_replayed_once(events_harness: EventsHarness) -> None:
     source(events_harness, key="event.id", map={"run": "w", "params": {"n": "{{ event.id }}"}})
-    assert ingested(events_harness, '{"id": 1}', '{"id": 1}', '{"id": "x"}') == ["dead"] * 3
+    assert ingest_and_get_outcomes(events_harness, '{"id": 1}', '{"id": 1}', '{"id": "x"}') == ["dead"] * 3
     events_harness.advance_and_settle(days=40)
     events_harness.deploy_workflow("w", params={"n": 0})
     for number in (3, 1):

@@ -13,17 +13,17 @@ from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidRequestError
 
 
-def triggered(events_harness: EventsHarness, tasks: Any = None, **on: Any) -> None:
+def deploy_with_trigger(events_harness: EventsHarness, tasks: Any = None, **on: Any) -> None:
     events_harness.deploy_workflow("w", tasks, on={"params": {"got": "{{ announcements }}"}, **on}, params={"got": []})
 
 
-def announce(events_harness: EventsHarness, *paths: str, apart_s: float = 1) -> None:
+def announce(events_harness: EventsHarness, *paths: str, interval_s: float = 1) -> None:
     for path in paths:
         events_harness.client.announce(path)
-        events_harness.advance_and_settle(seconds=apart_s)
+        events_harness.advance_and_settle(seconds=interval_s)
 
 
-def taken(events_harness: EventsHarness) -> list[str]:
+def list_consumed_announcements(events_harness: EventsHarness) -> list[str]:
     return [
         " ".join("{dataset}/{partition}".format(**one) for one in json.loads(run.params)["got"])
         for run in events_harness.list_runs_of("w")
@@ -61,24 +61,24 @@ def test_trigger_creates_same_runs_regardless_of_processing_delay(
     events_harness: EventsHarness, on: Any, paths: str, runs: list[str], is_paused: bool
 ) -> None:
     announce(events_harness, "a/0")
-    triggered(events_harness, **on)
+    deploy_with_trigger(events_harness, **on)
     (events_harness.client.pause_consumer if is_paused else events_harness.client.resume_consumer)("trigger", "w")
     announce(events_harness, *paths.split())
     events_harness.advance_and_settle(seconds=9)
-    assert bool(taken(events_harness)) != is_paused
+    assert bool(list_consumed_announcements(events_harness)) != is_paused
     events_harness.crash()
     events_harness.client.resume_consumer("trigger", "w")
     events_harness.advance_and_settle()
-    assert taken(events_harness) == runs
+    assert list_consumed_announcements(events_harness) == runs
 
 
 def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harness: EventsHarness) -> None:
-    triggered(events_harness, datasets="a", consume="latest")
+    deploy_with_trigger(events_harness, datasets="a", consume="latest")
     announce(events_harness, "a/1", "a/2", "a/3", "a/4")
     assert "is still active" in events_harness.client.list_consumers("trigger")[0].blocked
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
-    assert (taken(events_harness), outcomes(events_harness)) == (
+    assert (list_consumed_announcements(events_harness), outcomes(events_harness)) == (
         ["a/1", "a/4"],
         ["accepted", "superseded", "superseded", "accepted"],
     )
@@ -89,22 +89,22 @@ def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harn
 def test_newest_usable_version_replaces_retracted_one(
     events_harness: EventsHarness, rule: Any, retracted: str, runs: Any
 ) -> None:
-    triggered(events_harness, datasets="a", **rule)
-    announce(events_harness, "a/1", apart_s=31)
+    deploy_with_trigger(events_harness, datasets="a", **rule)
+    announce(events_harness, "a/1", interval_s=31)
     announce(events_harness, "a/2", "a/3", "a/4")
     for partition in retracted:
         events_harness.client.retract(f"a/{partition}")
     events_harness.finish_attempts()
     events_harness.advance_and_settle(seconds=31)
-    assert taken(events_harness) == ["a/1", *runs]
+    assert list_consumed_announcements(events_harness) == ["a/1", *runs]
     assert +Counter(events_harness.client.list_consumers("trigger")[0].counts) == Counter(outcomes(events_harness))
 
 
 def test_throttle_delays_runs_without_dropping_any(events_harness: EventsHarness) -> None:
-    triggered(events_harness, datasets="a", throttle={"max": 2, "per": 10})
-    announce(events_harness, *(f"a/{n}" for n in range(5)), apart_s=0)
+    deploy_with_trigger(events_harness, datasets="a", throttle={"max": 2, "per": 10})
+    announce(events_harness, *(f"a/{n}" for n in range(5)), interval_s=0)
     for number in (2, 4, 5):
-        assert len(taken(events_harness)) == number
+        assert len(list_consumed_announcements(events_harness)) == number
         events_harness.advance_and_settle(seconds=10)
 
 
@@ -113,16 +113,16 @@ def test_all_pending_batches_are_processed_when_they_exceed_one_step(
 ) -> None:
     monkeypatch.setattr("warrener_services.scheduler.events.consumer._DUE_BATCH_LIMIT", 2)
     monkeypatch.setattr("warrener_services.scheduler.events.consumer.ENTRY_BATCH_SIZE", 2)
-    triggered(events_harness, datasets="a", batch={"key": "partition", "wait": 5})
+    deploy_with_trigger(events_harness, datasets="a", batch={"key": "partition", "wait": 5})
     events_harness.client.announce_many({"dataset": f"a/{n % 7}"} for n in range(14))
     events_harness.advance_and_settle(seconds=6)
-    assert sorted(taken(events_harness)) == [f"a/{n} a/{n}" for n in range(7)]
+    assert sorted(list_consumed_announcements(events_harness)) == [f"a/{n} a/{n}" for n in range(7)]
 
 
 def test_version_triggers_once_when_checks_pass_and_never_if_retracted(
     events_harness: EventsHarness,
 ) -> None:
-    triggered(events_harness, datasets=["a", "b"], quality="checked")
+    deploy_with_trigger(events_harness, datasets=["a", "b"], quality="checked")
     announce(events_harness, "a/1", "b/1", "a/2", "b/2")
     for path, result in [("a/1", "warned"), ("b/1", "failed"), ("a/2", "passed")]:
         events_harness.client.check_dataset(path, {"range": result})
@@ -131,30 +131,32 @@ def test_version_triggers_once_when_checks_pass_and_never_if_retracted(
     for path, result in [("b/2", "passed"), ("b/1", "passed"), ("a/1", "passed"), ("b/1", "warned")]:
         events_harness.client.check_dataset(path, {"range": result})
         events_harness.advance_and_settle()
-    assert (taken(events_harness), outcomes(events_harness)) == (
+    assert (list_consumed_announcements(events_harness), outcomes(events_harness)) == (
         ["a/1 b/1"],
         [*["filtered"] * 4, "accepted", "withdrawn", "held", "accepted"],
     )
     assert ("Version 1 of b/1 has failed range, and is blocked.", False) in events_harness.list_alerts("data-check")
 
 
-@pytest.mark.parametrize(("is_replaced", "fates"), [(False, ["accepted"]), (True, ["withdrawn", "accepted"])])
+@pytest.mark.parametrize(
+    ("is_replaced", "expected_outcomes"), [(False, ["accepted"]), (True, ["withdrawn", "accepted"])]
+)
 def test_version_blocked_when_batch_was_due_triggers_once_after_passing(
-    events_harness: EventsHarness, fates: Any, *, is_replaced: bool
+    events_harness: EventsHarness, expected_outcomes: Any, *, is_replaced: bool
 ) -> None:
-    triggered(events_harness, datasets="a", batch={"wait": "1m"})
+    deploy_with_trigger(events_harness, datasets="a", batch={"wait": "1m"})
     announce(events_harness, "a/1")
     for result in ("failed", "passed") * 2:
         events_harness.client.check_dataset("a/1", {"range": result}, version=1)
         events_harness.advance_and_settle(minutes=2)
         if is_replaced:
             events_harness.client.announce("a/1", key="once")
-    assert (taken(events_harness), outcomes(events_harness)) == (["a/1"], fates)
+    assert (list_consumed_announcements(events_harness), outcomes(events_harness)) == (["a/1"], expected_outcomes)
 
 
 def test_lineage_records_producing_run_and_source_versions(events_harness: EventsHarness) -> None:
     product = {"dataset": "b/{{ output.day }}", "checks": {"filled": "output.day > 0"}}
-    triggered(events_harness, {"a": call(produces=product, awaits={"dataset": "mask"})}, datasets="a/1")
+    deploy_with_trigger(events_harness, {"a": call(produces=product, awaits={"dataset": "mask"})}, datasets="a/1")
     assert (events_harness.client.get_dataset("a").starts, events_harness.client.get_dataset("a/2").starts) == (
         ["w"],
         [],
@@ -206,40 +208,40 @@ def test_trigger_cycle_is_rejected_with_its_path_until_link_is_removed(events_ha
 
 def test_stale_dataset_raises_one_alert(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("w", datasets={"a": {"max_age": "26h"}})
-    announce(events_harness, "a/1", "a/2", apart_s=25 * 3600)
+    announce(events_harness, "a/1", "a/2", interval_s=25 * 3600)
     assert events_harness.list_alerts("data-stale") == []
     events_harness.client.announce("a/3", checks={"range": "failed"})
-    announce(events_harness, "b", "b", "a/4", apart_s=7200)
-    assert [over for _, over in events_harness.list_alerts("data-stale")] == [False, True]
+    announce(events_harness, "b", "b", "a/4", interval_s=7200)
+    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False, True]
 
 
-@pytest.mark.parametrize("sound", [0, 1])
-def test_retracted_versions_do_not_keep_dataset_fresh(events_harness: EventsHarness, sound: int) -> None:
+@pytest.mark.parametrize("valid_days", [0, 1])
+def test_retracted_versions_do_not_keep_dataset_fresh(events_harness: EventsHarness, valid_days: int) -> None:
     events_harness.deploy_workflow("w", datasets={"a": {"max_age": "26h"}})
     for day in range(2):
         events_harness.client.announce(f"a/{day}")
-        if day >= sound:
+        if day >= valid_days:
             events_harness.client.retract(f"a/{day}")
         assert events_harness.list_alerts("data-stale") == []
         events_harness.advance_and_settle(days=1)
-    assert [over for _, over in events_harness.list_alerts("data-stale")] == [False]
+    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False]
 
 
 def test_dead_letter_alert_resolves_when_trigger_is_removed(events_harness: EventsHarness) -> None:
-    triggered(events_harness, datasets="a", filter="announcement.missing > 0")
+    deploy_with_trigger(events_harness, datasets="a", filter="announcement.missing > 0")
     announce(events_harness, "a/1")
     events_harness.deploy_workflow("w")
-    assert [over for _, over in events_harness.list_alerts("dead-letter")] == [False, True]
+    assert [resolved for _, resolved in events_harness.list_alerts("dead-letter")] == [False, True]
 
 
 def test_entries_are_retained_while_consumer_is_paused_and_purged_afterwards(events_harness: EventsHarness) -> None:
-    triggered(events_harness, datasets="a")
+    deploy_with_trigger(events_harness, datasets="a")
     events_harness.client.pause_consumer("trigger", "w")
-    announce(events_harness, "a/1", apart_s=40 * 86_400)
+    announce(events_harness, "a/1", interval_s=40 * 86_400)
     events_harness.client.resume_consumer("trigger", "w")
     events_harness.advance_and_settle(days=8)
     assert (
-        taken(events_harness),
+        list_consumed_announcements(events_harness),
         outcomes(events_harness),
         events_harness.client.get_dataset("a").newest[0].consumed_by,
     ) == (["a/1"], [], events_harness.list_runs())

@@ -113,15 +113,15 @@ def test_unreachable_host_opens_circuit_but_missing_file_does_not(
     assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])
 
 
-def deferring(events_harness: EventsHarness, **more: Any) -> tuple[str, str]:
+def start_deferring_task(events_harness: EventsHarness, **more: Any) -> tuple[str, str]:
     run = events_harness.start_run({"a": call(defer={"timeout": "1h"}, args={"token": "{{ defer_token }}"}, **more)})
     return run, events_harness.last_dispatch().body["args"]["token"]
 
 
-@pytest.mark.parametrize("is_early", [True, False])
-def test_first_answer_completes_deferred_task(events_harness: EventsHarness, is_early: bool) -> None:
-    run, token = deferring(events_harness, produces="a/{{ output }}")
-    if not is_early:
+@pytest.mark.parametrize("answer_before_report", [True, False])
+def test_first_answer_completes_deferred_task(events_harness: EventsHarness, answer_before_report: bool) -> None:
+    run, token = start_deferring_task(events_harness, produces="a/{{ output }}")
+    if not answer_before_report:
         events_harness.finish_attempts(output={"deferred": True})
         assert (events_harness.get_task(run).state, events_harness.list_in_flight()) == ("deferred", [])
     with pytest.raises(InvalidRequestError, match="404"):
@@ -132,7 +132,7 @@ def test_first_answer_completes_deferred_task(events_harness: EventsHarness, is_
 
 
 def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harness: EventsHarness) -> None:
-    run, token = deferring(events_harness, retry=1)
+    run, token = start_deferring_task(events_harness, retry=1)
     events_harness.finish_attempts(output={"deferred": True})
     events_harness.advance_and_settle(hours=1)
     events_harness.advance_and_settle(seconds=30)
@@ -160,7 +160,7 @@ def test_external_job_is_killed_repeatedly_until_confirmed_gone(events_harness: 
 
 
 def test_call_cannot_delay_cancel_by_posing_as_external_job(events_harness: EventsHarness) -> None:
-    run, _ = deferring(events_harness)
+    run, _ = start_deferring_task(events_harness)
     events_harness.finish_attempts(output={"deferred": True, "id": "j7", "job": {}})
     events_harness.send_command(run, "cancel")
     assert (events_harness.get_run(run).state, events_harness.answer_sensor_checks("running")) == ("cancelled", [])
@@ -184,7 +184,7 @@ def test_open_circuit_allows_one_probe_and_uses_no_retries(events_harness: Event
     assert [(events_harness.get_task(run).state, events_harness.get_task(run).tries) for run in runs] == [
         ("succeeded", 0)
     ] * 5
-    assert [over for _, over in events_harness.list_alerts("circuit-open")] == [False, True]
+    assert [resolved for _, resolved in events_harness.list_alerts("circuit-open")] == [False, True]
 
 
 def test_task_eventually_fails_if_only_it_reports_target_down(events_harness: EventsHarness) -> None:

@@ -35,7 +35,7 @@ class TestCommandAdapter(ExternalAdapterConformance):
         return {"seconds": 60}
 
 
-def naps(directory: Path, **options: Any) -> ExternalJobHarness:
+def make_harness(directory: Path, **options: Any) -> ExternalJobHarness:
     return ExternalJobHarness(directory, "command-nap", {**NAP, "env": {"JOBS": str(directory)}, **options})
 
 
@@ -44,7 +44,7 @@ def alive(directory: Path) -> list[bool]:
 
 
 def test_launch_repeated_after_lost_attempt_finds_existing_job(tmp_path: Path) -> None:
-    events_harness = naps(tmp_path)
+    events_harness = make_harness(tmp_path)
     run = events_harness.submit_external({"seconds": 0})
     first = asyncio.run(events_harness.executor.execute(events_harness.claim_assignment()))
     events_harness.send_report(AttemptOutcome.FAILED, cause="lost")
@@ -58,7 +58,7 @@ def test_launch_repeated_after_lost_attempt_finds_existing_job(tmp_path: Path) -
 
 
 def test_arguments_are_not_shell_evaluated_and_retry_launches_new_job(tmp_path: Path) -> None:
-    events_harness = naps(tmp_path)
+    events_harness = make_harness(tmp_path)
     run = events_harness.submit_external({"seconds": "0; true"}, retry=1)
     first = events_harness.launch()
     events_harness.poll_to_end(run)
@@ -69,7 +69,7 @@ def test_arguments_are_not_shell_evaluated_and_retry_launches_new_job(tmp_path: 
 
 
 def test_task_timeout_kills_job(tmp_path: Path) -> None:
-    events_harness = naps(tmp_path)
+    events_harness = make_harness(tmp_path)
     run = events_harness.submit_external({"seconds": 60}, timeout="1m")
     events_harness.launch()
     assert (events_harness.last_dispatch().timeout_s, events_harness.poll(run), alive(tmp_path)) == (
@@ -85,16 +85,16 @@ def test_task_timeout_kills_job(tmp_path: Path) -> None:
 
 
 def test_cancel_during_launch_kills_job(tmp_path: Path) -> None:
-    events_harness = naps(tmp_path)
+    events_harness = make_harness(tmp_path)
     run, assignment = events_harness.submit_external({"seconds": 60}), events_harness.claim_assignment()
     events_harness.send_command(run, "cancel")
 
     async def stopped() -> Any:
-        performing = asyncio.create_task(events_harness.executor.execute(assignment))
+        execution = asyncio.create_task(events_harness.executor.execute(assignment))
         await asyncio.sleep(0)
         assignment.stop_reason = "cancelled"
-        assert performing.cancel()
-        return await performing
+        assert execution.cancel()
+        return await execution
 
     events_harness.send_report(output=asyncio.run(stopped()))
     assert (events_harness.get_task(run).state, alive(tmp_path)) == ("deferred", [True])
@@ -106,7 +106,7 @@ def test_unavailable_launcher_does_not_use_up_retry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, within_s: float
 ) -> None:
     monkeypatch.setattr(executor, "LAUNCH_TIMEOUT_S", within_s)
-    events_harness = naps(tmp_path, launch=script)
+    events_harness = make_harness(tmp_path, launch=script)
     run = events_harness.submit_external()
     events_harness.launch()
     assert (events_harness.get_task(run).state, events_harness.get_task(run).tries) == ("waiting", 0)
@@ -116,7 +116,9 @@ def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setenv("WARRENER_BROKER", "amqp://ours")
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("hush")
-    events_harness = naps(tmp_path, launch='echo "bad $KEY$WARRENER_BROKER" >&2; exit 3', env={"KEY": "secret://key"})
+    events_harness = make_harness(
+        tmp_path, launch='echo "bad $KEY$WARRENER_BROKER" >&2; exit 3', env={"KEY": "secret://key"}
+    )
     run = events_harness.submit_external()
     events_harness.launch()
     assert events_harness.get_task(run).message == "the launch script exited with code 3: bad ***"

@@ -18,7 +18,7 @@ from warrener.external.base import ADAPTERS
 from warrener_plugins.testing.external_adapters import ExternalAdapterConformance
 
 
-class Jobs(BaseHTTPRequestHandler):
+class JobApiHandler(BaseHTTPRequestHandler):
     server: Any
 
     def do_POST(self) -> None:
@@ -42,7 +42,7 @@ class Jobs(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def service() -> Iterator[Any]:
-    with HTTPServer(("127.0.0.1", 0), Jobs) as server:
+    with HTTPServer(("127.0.0.1", 0), JobApiHandler) as server:
         vars(server).update(jobs={}, keys={}, status=200)
         Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
@@ -65,7 +65,7 @@ class TestHttpAdapter(ExternalAdapterConformance):
         return {}
 
 
-def served(directory: Path, service: Any, **more: Any) -> ExternalJobHarness:
+def make_harness(directory: Path, service: Any, **more: Any) -> ExternalJobHarness:
     url = f"http://127.0.0.1:{service.server_port}/jobs"
     return ExternalJobHarness(
         directory, "http-lab", {"launch": url, "poll": url + "/{id}", "id_field": "job.id", **more}
@@ -73,7 +73,7 @@ def served(directory: Path, service: Any, **more: Any) -> ExternalJobHarness:
 
 
 def test_job_is_launched_once_and_polled_to_completion_despite_server_errors(tmp_path: Path, service: Any) -> None:
-    events_harness, service.status = served(tmp_path, service), 503
+    events_harness, service.status = make_harness(tmp_path, service), 503
     run = events_harness.submit_external({"n": "{{ 1 + 1 }}"})
     for _ in range(5):
         events_harness.launch()
@@ -94,7 +94,7 @@ def test_job_is_launched_once_and_polled_to_completion_despite_server_errors(tmp
 
 
 def test_callback_completes_job_that_cannot_be_polled(tmp_path: Path, service: Any) -> None:
-    events_harness = served(tmp_path, service, poll="")
+    events_harness = make_harness(tmp_path, service, poll="")
     run = events_harness.submit_external()
     events_harness.launch()
     assert events_harness.poll(run) == "deferred"
@@ -106,7 +106,7 @@ def test_callback_completes_job_that_cannot_be_polled(tmp_path: Path, service: A
 
 @pytest.mark.parametrize("is_gone", [False, True])
 def test_cancel_deletes_job(tmp_path: Path, service: Any, is_gone: bool) -> None:
-    events_harness = served(tmp_path, service)
+    events_harness = make_harness(tmp_path, service)
     run = events_harness.submit_external()
     assert events_harness.launch() == "0"
     if is_gone:
@@ -116,7 +116,7 @@ def test_cancel_deletes_job(tmp_path: Path, service: Any, is_gone: bool) -> None
 
 
 def test_notification_can_arrive_before_launch_returns(tmp_path: Path, service: Any) -> None:
-    events_harness = served(tmp_path, service)
+    events_harness = make_harness(tmp_path, service)
     events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "http-lab"}}}})
     run = events_harness.submit_external()
     events_harness.client.ingest("s", ['{"id": 0, "state": "failed", "error": "spilt", "announce": "logs/0"}'])
@@ -128,14 +128,14 @@ def test_notification_can_arrive_before_launch_returns(tmp_path: Path, service: 
 def test_rejected_launch_fails_task_without_leaking_secrets(tmp_path: Path, service: Any) -> None:
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("Bearer hush")
-    events_harness, service.status = served(tmp_path, service, headers={"Authorization": "secret://key"}), 403
+    events_harness, service.status = make_harness(tmp_path, service, headers={"Authorization": "secret://key"}), 403
     run = events_harness.submit_external()
     events_harness.launch()
     assert events_harness.get_task(run).message == '127.0.0.1 returned HTTP 403: {"job": {"id": 0}, "by": "Bearer ***"}'
 
 
 def test_private_address_is_rejected_unless_allowed(tmp_path: Path, service: Any) -> None:
-    events_harness = served(tmp_path, service, launch=f"http://localhost:{service.server_port}/jobs")
+    events_harness = make_harness(tmp_path, service, launch=f"http://localhost:{service.server_port}/jobs")
     run = events_harness.submit_external()
     events_harness.launch()
     assert (events_harness.get_task(run).state, service.jobs) == ("failed", {})

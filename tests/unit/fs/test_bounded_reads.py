@@ -18,7 +18,7 @@ from warrener_services.cli.commands.archive import import_
 from warrener_services.cli.parsing import read_definition, read_mapping
 
 
-class Endless(io.RawIOBase):
+class EndlessStream(io.RawIOBase):
     """An endless stream without newlines, which fails the test if far more than the limit is read."""
 
     size_bytes = 0
@@ -45,7 +45,7 @@ class Endless(io.RawIOBase):
     ],
 )
 def test_endless_input_is_rejected(monkeypatch: pytest.MonkeyPatch, read: Callable[[], object]) -> None:
-    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Endless(), 1 << 20)))
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(EndlessStream(), 1 << 20)))
     with pytest.raises((InvalidWorkflowError, InvalidRequestError), match="longer than the limit"):
         read()
 

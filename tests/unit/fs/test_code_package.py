@@ -16,7 +16,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.fs.code_package import MAX_PACKAGE_BYTES, PACKAGE_MARKER_FILE, build_package, list_package_files
 
 
-def filled(directory: Path, *names: str) -> Path:
+def create_files(directory: Path, *names: str) -> Path:
     for name in names:
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(name)
@@ -28,7 +28,7 @@ def git(directory: Path, *args: str) -> str:
     return subprocess.run(command, cwd=directory, check=True, capture_output=True, text=True).stdout.strip()
 
 
-def head(name: str, **fields: Any) -> bytes:
+def make_tar_header(name: str, **fields: Any) -> bytes:
     info = tarfile.TarInfo(name)
     for field, value in fields.items():
         setattr(info, field, value)
@@ -36,7 +36,7 @@ def head(name: str, **fields: Any) -> bytes:
 
 
 def test_package_is_reproducible_and_readable_as_tar(tmp_path: Path) -> None:
-    one, other = filled(tmp_path / "1", "a", "b/ü"), filled(tmp_path / "2", "b/ü", "a")
+    one, other = create_files(tmp_path / "1", "a", "b/ü"), create_files(tmp_path / "2", "b/ü", "a")
     os.utime(other / "a", (1, 1))
     (other / "a").chmod(0o600)
     assert build_package(one).digest == build_package(other).digest
@@ -46,7 +46,9 @@ def test_package_is_reproducible_and_readable_as_tar(tmp_path: Path) -> None:
 
 
 def test_secrets_and_ignored_files_are_excluded(tmp_path: Path) -> None:
-    filled(tmp_path, "a", ".env", "v/pyvenv.cfg", "state/keys/dispatch.key", "state/db", "x/b.log", "out/c", "x/secret")
+    create_files(
+        tmp_path, "a", ".env", "v/pyvenv.cfg", "state/keys/dispatch.key", "state/db", "x/b.log", "out/c", "x/secret"
+    )
     (tmp_path / ".warrenerignore").write_text("*.log\n/out/\n.*ignore\n")
     (tmp_path / ".gitignore").write_text("secret\n")
     (tmp_path / "link").symlink_to("a")
@@ -79,22 +81,25 @@ def test_error_names_file_that_cannot_be_packaged(tmp_path: Path, make: Any, des
 
 def test_malicious_archives_are_rejected() -> None:
     for content in (
-        *(head(name) for name in ("/etc/x", "../x", "a/../../x", "a//b", ".", "", PACKAGE_MARKER_FILE, "x" * 200)),
-        *(head("x", type=bytes([kind]), linkname="/etc") for kind in b"123456xgS"),
-        *(head("x", size=size) for size in (-512, 1024, 2**40)),
-        head("x") * 2,
-        head("x") + head("x/y"),
-        b"".join(head(str(n)) for n in range(5_001)),
-        b"".join(head(f"{n}{'/a' * 45}") for n in range(200)),
+        *(
+            make_tar_header(name)
+            for name in ("/etc/x", "../x", "a/../../x", "a//b", ".", "", PACKAGE_MARKER_FILE, "x" * 200)
+        ),
+        *(make_tar_header("x", type=bytes([kind]), linkname="/etc") for kind in b"123456xgS"),
+        *(make_tar_header("x", size=size) for size in (-512, 1024, 2**40)),
+        make_tar_header("x") * 2,
+        make_tar_header("x") + make_tar_header("x/y"),
+        b"".join(make_tar_header(str(n)) for n in range(5_001)),
+        b"".join(make_tar_header(f"{n}{'/a' * 45}") for n in range(200)),
         b"\x1f\x8b" * 256,
     ):
         with pytest.raises(InvalidRequestError, match="the code package"):
             list_package_files(content + bytes(1024))
-    assert list_package_files(head("x", mode=0o6777) + bytes(1024))[0].mode == 0o755
+    assert list_package_files(make_tar_header("x", mode=0o6777) + bytes(1024))[0].mode == 0o755
 
 
 def test_commit_gives_same_package_by_hash_short_hash_or_tag(tmp_path: Path) -> None:
-    digest, url = build_package(filled(tmp_path, "a")).digest, f"git+file://{tmp_path}"
+    digest, url = build_package(create_files(tmp_path, "a")).digest, f"git+file://{tmp_path}"
     for args in ("init", "add a", "commit -m one", "tag -am one v1", "mv a b", "commit -m two"):
         git(tmp_path, *args.split())
     commit = git(tmp_path, "rev-parse", "HEAD~")
@@ -111,7 +116,7 @@ def test_commit_gives_same_package_by_hash_short_hash_or_tag(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("outer", ["submodule", "nested", "no repository"])
 def test_files_ignored_by_nested_repository_are_excluded(tmp_path: Path, outer: str) -> None:
-    inner = filled(tmp_path / "deep/lib", "a.py", "keys/prod.pem")
+    inner = create_files(tmp_path / "deep/lib", "a.py", "keys/prod.pem")
     (inner / ".gitignore").write_text("*.pem\n")
     for args in ("init", "add .", "commit -m one"):
         git(inner, *args.split())
@@ -127,13 +132,13 @@ def test_files_ignored_by_nested_repository_are_excluded(tmp_path: Path, outer: 
 
 @pytest.mark.parametrize("packed", [".", "lib", "lib/jobs"])
 def test_packaging_fails_if_git_cannot_list_ignored_files(tmp_path: Path, packed: str) -> None:
-    filled(tmp_path, "lib/jobs/prod.pem", "lib/.git")
+    create_files(tmp_path, "lib/jobs/prod.pem", "lib/.git")
     with pytest.raises(InvalidRequestError, match="git cannot list the ignored files"):
         build_package(tmp_path / packed)
 
 
 def test_directory_that_git_ignores_entirely_is_not_packaged(tmp_path: Path) -> None:
-    filled(tmp_path, "keys/prod.pem")
+    create_files(tmp_path, "keys/prod.pem")
     (tmp_path / ".gitignore").write_text("keys\n")
     git(tmp_path, "init")
     with pytest.raises(InvalidRequestError, match="ignores"):

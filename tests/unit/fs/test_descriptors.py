@@ -18,21 +18,21 @@ from warrener_services.cli.launch.up import _lock_state_dir
 Held = Callable[[Path], AbstractContextManager[bool]]
 
 
-def _stay(begun: Event) -> None:
-    begun.set()
+def _sleep_in_child(started: Event) -> None:
+    started.set()
     time.sleep(60)
 
 
 @pytest.fixture
-def left() -> Iterator[Callable[[], None]]:
+def fork_child() -> Iterator[Callable[[], None]]:
     """Provide a function that forks a child which outlives the lock, and returns once the child is running."""
     fork = get_context("fork")
-    begun = fork.Event()
-    child = fork.Process(target=_stay, args=(begun,))
+    started = fork.Event()
+    child = fork.Process(target=_sleep_in_child, args=(started,))
 
     def leave() -> None:
         child.start()
-        assert begun.wait(10)
+        assert started.wait(10)
 
     yield leave
     assert child.is_alive()
@@ -49,9 +49,9 @@ def left() -> Iterator[Callable[[], None]]:
     ],
     ids=["up", "environment", "cleaning"],
 )
-def test_forked_child_does_not_keep_lock(hold: Held, left: Callable[[], None], tmp_path: Path) -> None:
+def test_forked_child_does_not_keep_lock(hold: Held, fork_child: Callable[[], None], tmp_path: Path) -> None:
     with hold(tmp_path) as held:
         assert held
-        left()
+        fork_child()
     with hold(tmp_path) as held:
         assert held

@@ -81,7 +81,7 @@ def test_file_that_changes_during_copy_is_rejected(tmp_path: Path) -> None:
         deque(copying, maxlen=0)
 
 
-@pytest.mark.parametrize(("leave", "description"), [
+@pytest.mark.parametrize(("create_entry", "description"), [
     (os.mkfifo, "done/x is a pipe, a socket or a device"),
     (socket_at, "done/x is a pipe, a socket or a device"),
     (lambda path: path.symlink_to("/etc/passwd"), ("done/x is a link to /etc/passwd, "
@@ -93,17 +93,17 @@ def test_file_that_changes_during_copy_is_rejected(tmp_path: Path) -> None:
     (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; put them"),
 ])  # fmt: skip
 def test_non_portable_files_are_rejected_by_name(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leave: Callable[[Path], None], description: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, create_entry: Callable[[Path], None], description: str
 ) -> None:
     monkeypatch.setattr(job_files, "MAX_JOB_FILES", 20)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "done").mkdir()
     (tmp_path / "done/fine").touch()
     (tmp_path / "secret").touch()
-    leave(Path("done/x"))
-    with pytest.raises(TaskFailedError) as refused:
+    create_entry(Path("done/x"))
+    with pytest.raises(TaskFailedError) as raised:
         job_files.collect_files(tmp_path, ["done"])
-    assert description in str(refused.value)
+    assert description in str(raised.value)
 
 
 def test_too_deeply_nested_directories_are_rejected(tmp_path: Path) -> None:

@@ -13,14 +13,14 @@ from warrener.fs.removal import DiskUsage, empty_trash, measure_disk_usage, move
 from warrener.maintenance.site_cleanup import CleanupStoppedError
 
 
-def nothing() -> None:
+def never_interrupt() -> None:
     """Do nothing, so that the removal is never interrupted."""
 
 
 def remove(directory: Path, name: str) -> int:
     assert move_to_trash(directory, name)
     assert not (directory / name).exists()
-    return empty_trash(directory, nothing)
+    return empty_trash(directory, never_interrupt)
 
 
 def test_symlinks_are_removed_but_not_their_targets(tmp_path: Path) -> None:
@@ -49,8 +49,8 @@ def test_very_deeply_nested_directories_are_removed(tmp_path: Path) -> None:
         above, inside = inside, os.open("a" * 200, os.O_RDONLY, dir_fd=inside)
         os.close(above)
     os.close(inside)
-    measure_disk_usage(tmp_path, "a" * 200, taken := DiskUsage(), nothing)
-    assert taken.files >= 100
+    measure_disk_usage(tmp_path, "a" * 200, usage := DiskUsage(), never_interrupt)
+    assert usage.files >= 100
     assert remove(tmp_path, "a" * 200) == 0
     assert list(tmp_path.iterdir()) == []
 
@@ -69,14 +69,14 @@ def test_interrupted_removal_is_finished_later(tmp_path: Path) -> None:
     with pytest.raises(CleanupStoppedError):
         empty_trash(tmp_path, step)
     assert len(list(tmp_path.glob(".trash-*/*"))) == 50
-    assert empty_trash(tmp_path, nothing) == 0
+    assert empty_trash(tmp_path, never_interrupt) == 0
     assert list(tmp_path.iterdir()) == []
 
 
 def test_directories_without_permissions_are_removed(tmp_path: Path) -> None:
     own = tmp_path / "own"
     own.mkdir()
-    program = """
+    script = """
 import ctypes, os, sys
 from pathlib import Path
 from warrener.fs.removal import empty_trash, move_to_trash
@@ -94,7 +94,7 @@ for name in ("run/a/b", "run/a", "run"):
 move_to_trash(top, "run")
 print(empty_trash(top, lambda: None), list(top.iterdir()))
 """
-    done = subprocess.run([sys.executable, "-c", program, own], capture_output=True, text=True, check=False)
+    done = subprocess.run([sys.executable, "-c", script, own], capture_output=True, text=True, check=False)
     assert done.stdout == "0 []\n", done.stderr
 
 
@@ -104,7 +104,7 @@ def test_mount_point_and_its_contents_are_not_removed(tmp_path: Path) -> None:
     (tmp_path / "precious" / "thesis").write_text("years")
     (tmp_path / "runs" / "one" / "deep" / "mount").mkdir(parents=True)
     (tmp_path / "runs" / "one" / "file").touch()
-    program = """
+    script = """
 import subprocess, sys
 from pathlib import Path
 from warrener.fs.removal import empty_trash, move_to_trash
@@ -113,7 +113,7 @@ subprocess.run(["mount", "--bind", top / "precious", top / "runs/one/deep/mount"
 move_to_trash(top / "runs", "one")
 print(empty_trash(top / "runs", lambda: None))
 """
-    argv = ["unshare", "--mount", "--map-root-user", sys.executable, "-c", program, str(tmp_path)]
+    argv = ["unshare", "--mount", "--map-root-user", sys.executable, "-c", script, str(tmp_path)]
     try:
         done = subprocess.run(argv, capture_output=True, text=True, check=False)
     except FileNotFoundError:

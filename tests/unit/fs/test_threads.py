@@ -14,12 +14,12 @@ class Gate:
     """Blocking work that signals when it has started, and finishes when `may_end` is set."""
 
     def __init__(self) -> None:
-        self.begun = threading.Event()
+        self.started = threading.Event()
         self.may_end = threading.Event()
         self.ended = False
 
     def work(self) -> str:
-        self.begun.set()
+        self.started.set()
         assert self.may_end.wait(10)
         self.ended = True
         return "thing"
@@ -28,7 +28,7 @@ class Gate:
 async def test_cancelled_caller_waits_for_thread_to_finish() -> None:
     gate = Gate()
     working = asyncio.create_task(run_in_thread(gate.work))
-    await asyncio.to_thread(gate.begun.wait)
+    await asyncio.to_thread(gate.started.wait)
     for _ in range(2):
         working.cancel()
         await asyncio.wait([working], timeout=0)
@@ -47,7 +47,7 @@ async def test_resource_acquired_during_cancellation_is_released() -> None:
             pytest.fail("never held")
 
     holding = asyncio.create_task(hold())
-    await asyncio.to_thread(gate.begun.wait)
+    await asyncio.to_thread(gate.started.wait)
     holding.cancel()
     gate.may_end.set()
     with pytest.raises(asyncio.CancelledError):

@@ -29,10 +29,12 @@ class WorkDirTestbed:
     def __init__(self, directory: Path) -> None:
         self.run, self.work = directory / "run", directory / "work"
         write(self.run, OLD)
-        self.own(1).prepare(self.run)
-        write(self.own(1).files_dir, {"done/x": "new", "table": "new", "new/deep/file": "new", "waste": "new"})
+        self.get_attempt_dir(1).prepare(self.run)
+        write(
+            self.get_attempt_dir(1).files_dir, {"done/x": "new", "table": "new", "new/deep/file": "new", "waste": "new"}
+        )
 
-    def own(self, attempt: int) -> AttemptWorkDirectory:
+    def get_attempt_dir(self, attempt: int) -> AttemptWorkDirectory:
         return AttemptWorkDirectory(self.work, AttemptRef(RUN, 3, attempt))
 
     @property
@@ -55,14 +57,14 @@ def testbed(tmp_path: Path) -> WorkDirTestbed:
     return WorkDirTestbed(tmp_path)
 
 
-def moves(testbed: WorkDirTestbed) -> None:
-    testbed.own(1).commit_outputs(OUTPUTS, testbed.run)
+def commit_all_outputs(testbed: WorkDirTestbed) -> None:
+    testbed.get_attempt_dir(1).commit_outputs(OUTPUTS, testbed.run)
 
 
-def moves_some(testbed: WorkDirTestbed) -> None:
-    moving = testbed.own(1)._create_manifest(OUTPUTS, testbed.run, (), 1)
-    for number, name in enumerate(moving.names[:2]):
-        _move_output(testbed.own(1).directory, number, name, testbed.run)
+def commit_some_outputs(testbed: WorkDirTestbed) -> None:
+    manifest = testbed.get_attempt_dir(1)._create_manifest(OUTPUTS, testbed.run, (), 1)
+    for number, name in enumerate(manifest.names[:2]):
+        _move_output(testbed.get_attempt_dir(1).directory, number, name, testbed.run)
 
 
 def killed_at_each_step(
@@ -70,23 +72,23 @@ def killed_at_each_step(
 ) -> Iterator[WorkDirTestbed]:
     """Run `work` in a child process that is killed at each file operation in turn, and yield each resulting testbed."""
     for last in count():
-        place = WorkDirTestbed(directory / str(last))
-        before(place)
+        testbed = WorkDirTestbed(directory / str(last))
+        before(testbed)
         child = os.fork()
         if not child:
             left = iter(range(last))
             for name in STEPS:
-                setattr(os, name, dying(getattr(os, name), left))
-            work(place)
+                setattr(os, name, exit_after_steps(getattr(os, name), left))
+            work(testbed)
             os._exit(0)
         has_ended = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-        yield place
+        yield testbed
         if has_ended:
             assert last > 5, "nothing was killed"
             return
 
 
-def dying(step: Callable[..., object], left: Iterator[int]) -> Callable[..., object]:
+def exit_after_steps(step: Callable[..., object], left: Iterator[int]) -> Callable[..., object]:
     def act(*args: object, **named: object) -> object:
         if next(left, None) is None:
             os._exit(9)
@@ -96,78 +98,82 @@ def dying(step: Callable[..., object], left: Iterator[int]) -> Callable[..., obj
 
 
 def test_restarted_worker_finishes_interrupted_commit(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, moves):
-        moves(place)
-        assert place.files == NEW
+    for testbed in killed_at_each_step(tmp_path, commit_all_outputs):
+        commit_all_outputs(testbed)
+        assert testbed.files == NEW
 
 
 def test_rollback_of_interrupted_commit_leaves_all_outputs_or_none(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, moves):
-        place.own(1).roll_back_outputs(place.run)
-        assert place.files in (OLD, NEW)
+    for testbed in killed_at_each_step(tmp_path, commit_all_outputs):
+        testbed.get_attempt_dir(1).roll_back_outputs(testbed.run)
+        assert testbed.files in (OLD, NEW)
 
 
 def test_interrupted_rollback_can_be_repeated(tmp_path: Path) -> None:
-    for place in killed_at_each_step(
-        tmp_path, lambda place: place.own(1).roll_back_outputs(place.run), before=moves_some
+    for testbed in killed_at_each_step(
+        tmp_path, lambda testbed: testbed.get_attempt_dir(1).roll_back_outputs(testbed.run), before=commit_some_outputs
     ):
-        place.own(1).roll_back_outputs(place.run)
-        assert place.files == OLD
+        testbed.get_attempt_dir(1).roll_back_outputs(testbed.run)
+        assert testbed.files == OLD
 
 
 def test_next_attempt_rolls_back_partial_commit_and_fences_first_attempt(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).prepare(place.run), before=moves_some):
-        place.own(2).prepare(place.run)
+    for testbed in killed_at_each_step(
+        tmp_path, lambda testbed: testbed.get_attempt_dir(2).prepare(testbed.run), before=commit_some_outputs
+    ):
+        testbed.get_attempt_dir(2).prepare(testbed.run)
         with pytest.raises(TaskFailedError) as late:
-            moves(place)
+            commit_all_outputs(testbed)
         assert late.value.cause is FailureCause.LOST
-        assert place.files == OLD
-        place.own(2).remove()
-        assert list(place.work.iterdir()) == []
+        assert testbed.files == OLD
+        testbed.get_attempt_dir(2).remove()
+        assert list(testbed.work.iterdir()) == []
 
 
 def test_lost_attempt_cannot_start_after_its_successor(testbed: WorkDirTestbed) -> None:
-    testbed.own(3).prepare(testbed.run)
+    testbed.get_attempt_dir(3).prepare(testbed.run)
     with pytest.raises(TaskFailedError, match="a later attempt of the task has started"):
-        testbed.own(2).prepare(testbed.run)
+        testbed.get_attempt_dir(2).prepare(testbed.run)
 
 
 def test_no_output_is_committed_if_one_is_missing(testbed: WorkDirTestbed) -> None:
     with pytest.raises(TaskFailedError, match="its output forgotten does not exist"):
-        testbed.own(1).commit_outputs([*OUTPUTS, "forgotten"], testbed.run)
+        testbed.get_attempt_dir(1).commit_outputs([*OUTPUTS, "forgotten"], testbed.run)
     assert testbed.files == OLD
 
 
 def test_output_nested_in_another_is_committed_with_it(testbed: WorkDirTestbed) -> None:
-    testbed.own(1).commit_outputs(["done/x", "done", "*ble"], testbed.run)
+    testbed.get_attempt_dir(1).commit_outputs(["done/x", "done", "*ble"], testbed.run)
     assert testbed.files == {"done": None, "done/x": "new", "table": "new", "other": "old"}
 
 
 def test_starting_attempt_does_not_empty_trash_of_other_attempts(testbed: WorkDirTestbed) -> None:
-    testbed.own(1).prepare(testbed.run)
+    testbed.get_attempt_dir(1).prepare(testbed.run)
     gone = {path.name for path in testbed.work.glob(".trash-*")}
     AttemptWorkDirectory(testbed.work, AttemptRef(RUN, 4, 1)).prepare(testbed.run)
     assert gone == {path.name for path in testbed.work.glob(".trash-*")} != set()
-    testbed.own(1).remove()
+    testbed.get_attempt_dir(1).remove()
     assert not list(testbed.work.glob(".trash-*"))
 
 
-def replaces_inputs(testbed: WorkDirTestbed) -> None:
-    testbed.own(1).commit_outputs(OUTPUTS, testbed.run, inputs=["table"])
-    testbed.own(1).remove()
+def commit_over_inputs(testbed: WorkDirTestbed) -> None:
+    testbed.get_attempt_dir(1).commit_outputs(OUTPUTS, testbed.run, inputs=["table"])
+    testbed.get_attempt_dir(1).remove()
 
 
 def test_next_attempt_finds_the_original_files_wherever_the_first_was_killed(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, replaces_inputs):
-        place.own(2).prepare(place.run)
-        assert place.files == OLD
+    for testbed in killed_at_each_step(tmp_path, commit_over_inputs):
+        testbed.get_attempt_dir(2).prepare(testbed.run)
+        assert testbed.files == OLD
 
 
 def test_interrupted_rollback_is_finished_by_the_following_attempt(tmp_path: Path) -> None:
-    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).prepare(place.run), before=replaces_inputs):
-        place.own(2).remove()
-        place.own(3).prepare(place.run)
-        assert place.files == OLD
+    for testbed in killed_at_each_step(
+        tmp_path, lambda testbed: testbed.get_attempt_dir(2).prepare(testbed.run), before=commit_over_inputs
+    ):
+        testbed.get_attempt_dir(2).remove()
+        testbed.get_attempt_dir(3).prepare(testbed.run)
+        assert testbed.files == OLD
 
 
 @pytest.mark.parametrize(
@@ -178,40 +184,40 @@ def test_interrupted_rollback_is_finished_by_the_following_attempt(tmp_path: Pat
 def test_replaced_files_are_retained_only_if_outputs_overlap_inputs(
     testbed: WorkDirTestbed, name: str, is_input: bool
 ) -> None:
-    testbed.own(1).commit_outputs(OUTPUTS, testbed.run, inputs=[name])
-    testbed.own(1).remove()
+    testbed.get_attempt_dir(1).commit_outputs(OUTPUTS, testbed.run, inputs=[name])
+    testbed.get_attempt_dir(1).remove()
     assert not list(testbed.run.parent.rglob("waste"))
-    testbed.own(2).prepare(testbed.run)
+    testbed.get_attempt_dir(2).prepare(testbed.run)
     assert testbed.files == (OLD if is_input else NEW)
 
 
 def test_next_iteration_builds_on_the_outputs_of_the_previous_one(testbed: WorkDirTestbed) -> None:
-    replaces_inputs(testbed)
-    testbed.own(2).prepare(testbed.run, iteration=2)
+    commit_over_inputs(testbed)
+    testbed.get_attempt_dir(2).prepare(testbed.run, iteration=2)
     assert testbed.files == NEW
 
 
 def test_rollback_keeps_what_another_task_has_written_since(testbed: WorkDirTestbed) -> None:
-    replaces_inputs(testbed)
+    commit_over_inputs(testbed)
     write(testbed.run, {"table": "newer", "done/y": "newer"})
-    testbed.own(2).prepare(testbed.run)
+    testbed.get_attempt_dir(2).prepare(testbed.run)
     assert testbed.files == {"done": None, "done/x": "new", "done/y": "newer", "table": "newer", "other": "old"}
 
 
 def test_stale_attempt_does_not_roll_back_its_finished_successor(testbed: WorkDirTestbed) -> None:
-    replaces_inputs(testbed)
+    commit_over_inputs(testbed)
     with pytest.raises(TaskFailedError, match="a later attempt of the task has started"):
-        testbed.own(0).prepare(testbed.run)
+        testbed.get_attempt_dir(0).prepare(testbed.run)
     assert testbed.files == NEW
 
 
 def test_rerun_removes_the_outputs_that_the_job_no_longer_produces(testbed: WorkDirTestbed) -> None:
-    moves(testbed)
-    testbed.own(1).remove()
+    commit_all_outputs(testbed)
+    testbed.get_attempt_dir(1).remove()
     write(testbed.run, {"done/y": "written by another task"})
-    testbed.own(2).prepare(testbed.run)
-    write(testbed.own(2).files_dir, {"table": "newer"})
-    testbed.own(2).commit_outputs(["table"], testbed.run)
+    testbed.get_attempt_dir(2).prepare(testbed.run)
+    write(testbed.get_attempt_dir(2).files_dir, {"table": "newer"})
+    testbed.get_attempt_dir(2).commit_outputs(["table"], testbed.run)
     expected = {"done": None, "done/x": "new", "done/y": "written by another task", "table": "newer", "other": "old"}
     assert testbed.files == expected
 
@@ -222,29 +228,29 @@ def test_rerun_removes_the_outputs_that_the_job_no_longer_produces(testbed: Work
 def test_outputs_of_other_tasks_are_removed_only_if_they_are_stale(
     testbed: WorkDirTestbed, ranges: list[tuple[int, int, int]], is_stale: bool
 ) -> None:
-    moves(testbed)
-    testbed.own(1).remove()
+    commit_all_outputs(testbed)
+    testbed.get_attempt_dir(1).remove()
     remove_stale_outputs(testbed.work, RUN, testbed.run, ranges)
     assert testbed.files == ({"other": "old"} if is_stale else NEW)
 
 
 def test_removing_stale_outputs_restores_inputs_that_were_changed_in_place(testbed: WorkDirTestbed) -> None:
-    replaces_inputs(testbed)
+    commit_over_inputs(testbed)
     remove_stale_outputs(testbed.work, RUN, testbed.run, [(3, 3, 1)])
     assert testbed.files == OLD
 
 
 def iterate(testbed: WorkDirTestbed, attempt: int, iteration: int) -> None:
     """Run an iteration that changes `table` in place and adds one new file."""
-    own, name = testbed.own(attempt), f"parts/{iteration}"
+    own, name = testbed.get_attempt_dir(attempt), f"parts/{iteration}"
     own.prepare(testbed.run, iteration)
     write(own.files_dir, {"table": f"iteration {iteration}", name: "new"})
     own.commit_outputs(["table", name], testbed.run, inputs=["table"], iteration=iteration)
     own.remove()
 
 
-def loops(testbed: WorkDirTestbed) -> None:
-    replaces_inputs(testbed)
+def run_loop(testbed: WorkDirTestbed) -> None:
+    commit_over_inputs(testbed)
     iterate(testbed, 2, 2)
     iterate(testbed, 3, 3)
 
@@ -253,29 +259,29 @@ def loops(testbed: WorkDirTestbed) -> None:
 def test_loop_that_starts_over_finds_the_inputs_of_its_first_iteration(
     testbed: WorkDirTestbed, last_iteration_fails: bool
 ) -> None:
-    loops(testbed)
+    run_loop(testbed)
     if last_iteration_fails:
-        testbed.own(4).prepare(testbed.run, 4)
-        testbed.own(4).remove()
-    testbed.own(5).prepare(testbed.run)
+        testbed.get_attempt_dir(4).prepare(testbed.run, 4)
+        testbed.get_attempt_dir(4).remove()
+    testbed.get_attempt_dir(5).prepare(testbed.run)
     assert testbed.files == OLD
 
 
 def test_another_attempt_of_an_iteration_finds_the_outputs_of_the_previous_iteration(testbed: WorkDirTestbed) -> None:
-    loops(testbed)
-    testbed.own(4).prepare(testbed.run, 3)
+    run_loop(testbed)
+    testbed.get_attempt_dir(4).prepare(testbed.run, 3)
     assert testbed.files == NEW | {"table": "iteration 2", "parts": None, "parts/2": "new"}
 
 
 def test_loop_can_start_over_wherever_an_iteration_was_killed(tmp_path: Path) -> None:
-    for place in killed_at_each_step(
-        tmp_path, lambda place: place.own(2).prepare(place.run, 2), before=replaces_inputs
+    for testbed in killed_at_each_step(
+        tmp_path, lambda testbed: testbed.get_attempt_dir(2).prepare(testbed.run, 2), before=commit_over_inputs
     ):
-        place.own(3).prepare(place.run)
-        assert place.files == OLD
+        testbed.get_attempt_dir(3).prepare(testbed.run)
+        assert testbed.files == OLD
 
 
 def test_removing_the_stale_outputs_of_a_loop_restores_its_first_inputs(testbed: WorkDirTestbed) -> None:
-    loops(testbed)
+    run_loop(testbed)
     remove_stale_outputs(testbed.work, RUN, testbed.run, [(3, 3, 3)])
     assert testbed.files == OLD

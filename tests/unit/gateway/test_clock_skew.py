@@ -45,14 +45,14 @@ async def test_run_is_accepted_with_database_time(store: SqlStore, ahead: timede
     gateway = GatewayContext(
         store, MemoryBroker(), DatabaseSyncedClock(WrongClock(ahead), store.now), Random(1), "gateway-1"
     )
-    beside = [asyncio.create_task(work) for work in (gateway.open(shards=4), gateway.submission_writer.run())]
+    background_tasks = [asyncio.create_task(work) for work in (gateway.open(shards=4), gateway.submission_writer.run())]
     async with asyncio.timeout(30):
         await wait_until(lambda: gateway.shards is not None)
         workflow = {"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}
         submitted = await accept_submission(
             gateway, TOKEN_HOLDER, json.dumps({"owner": "ada", "workflow": workflow, "runs": [{}]}).encode()
         )
-    for task in beside:
+    for task in background_tasks:
         task.cancel()
     run = RunId(submitted.runs[0].id)
     row = (await store.read(lambda tx: tx.runs.load([run])))[run]

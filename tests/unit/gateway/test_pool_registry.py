@@ -12,7 +12,7 @@ NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
 def make_status(**fields: Any) -> AutoscalerStatus:
-    whole = {
+    defaults = {
         "autoscaler_id": "a",
         "host": "h",
         "pool": "jobs",
@@ -23,7 +23,7 @@ def make_status(**fields: Any) -> AutoscalerStatus:
         "desired": 2,
         "running": 1,
     }
-    return AutoscalerStatus(**(whole | fields))
+    return AutoscalerStatus(**(defaults | fields))
 
 
 def test_report_from_standby_autoscaler_is_not_listed() -> None:

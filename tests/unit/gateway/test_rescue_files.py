@@ -38,7 +38,7 @@ def rescue() -> dict[str, Json]:
 
 
 @pytest.mark.parametrize(
-    ("tasks", "x", "left"),
+    ("tasks", "x", "reused"),
     [
         (TASKS, 1, "abcd"),
         (dict(reversed(TASKS.items())), 1, "abcd"),
@@ -49,8 +49,8 @@ def rescue() -> dict[str, Json]:
         ({**TASKS, "a": {**TASKS["a"], "priority": 9, "retry": 3}}, 1, "abcd"),
     ],
 )
-def test_task_is_reused_if_it_and_its_dependencies_are_unchanged(tasks: dict[str, Any], x: int, left: str) -> None:
-    assert get_reusable_outputs(plan(tasks, x), rescue()) == {name: name for name in left}
+def test_task_is_reused_if_it_and_its_dependencies_are_unchanged(tasks: dict[str, Any], x: int, reused: str) -> None:
+    assert get_reusable_outputs(plan(tasks, x), rescue()) == {name: name for name in reused}
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_switch_runs_again_if_saved_output_matches_no_case(output: Json) -> None
 
 
 CALL = {"call": {"function": "demo.f"}}
-MADE = {
+TASKS_WITH_CLEANUP = {
     "make": CALL,
     "use": {**CALL, "needs": ["make"]},
     "drop": {**CALL, "cleanup": {"of": "make"}},
@@ -119,29 +119,34 @@ MADE = {
 
 
 @pytest.mark.parametrize(
-    ("ends", "left"),
+    ("ends", "reused"),
     [
         ({}, {"make", "use", "drop", "list", "cut", "other"}),
         ({"use": TaskState.FAILED}, {"list", "cut", "other"}),
         ({"cut": TaskState.FAILED}, {"make", "use", "drop", "other"}),
     ],
 )
-def test_cleaned_up_task_is_not_reused_if_its_consumer_failed(ends: dict[str, TaskState], left: set[str]) -> None:
-    states = {**dict.fromkeys(MADE, TaskState.SUCCEEDED), **ends}
-    began = {name for name, state in states.items() if state is not TaskState.SKIPPED}
-    assert list_completed_tasks(plan(MADE), states, began) == left
+def test_cleaned_up_task_is_not_reused_if_its_consumer_failed(ends: dict[str, TaskState], reused: set[str]) -> None:
+    states = {**dict.fromkeys(TASKS_WITH_CLEANUP, TaskState.SUCCEEDED), **ends}
+    started = {name for name, state in states.items() if state is not TaskState.SKIPPED}
+    assert list_completed_tasks(plan(TASKS_WITH_CLEANUP), states, started) == reused
 
 
 def test_map_runs_again_if_its_per_item_successor_changed() -> None:
-    known = compute_task_digests(plan(MADE))
-    stored = {"workflow": "w", "tasks": {name: {"digest": known[name]} for name in MADE if name != "tell"}}
-    mended = {**MADE, "cut": {**MADE["cut"], "call": {"function": "demo.g"}}}
-    assert get_reusable_outputs(plan(mended), stored).keys() == {"make", "use", "drop", "other"}
-    mended = {**MADE, "new": {**CALL, "needs": ["make"]}}
-    assert get_reusable_outputs(plan(mended), stored).keys() == {"list", "cut", "other"}
+    known = compute_task_digests(plan(TASKS_WITH_CLEANUP))
+    stored = {
+        "workflow": "w",
+        "tasks": {name: {"digest": known[name]} for name in TASKS_WITH_CLEANUP if name != "tell"},
+    }
+    revised = {**TASKS_WITH_CLEANUP, "cut": {**TASKS_WITH_CLEANUP["cut"], "call": {"function": "demo.g"}}}
+    assert get_reusable_outputs(plan(revised), stored).keys() == {"make", "use", "drop", "other"}
+    revised = {**TASKS_WITH_CLEANUP, "new": {**CALL, "needs": ["make"]}}
+    assert get_reusable_outputs(plan(revised), stored).keys() == {"list", "cut", "other"}
 
 
-def after(tasks: dict[str, Any], failed: str, mended: Any = None, outputs: Any = None, **top: Any) -> tuple[str, str]:
+def plan_after_failure(
+    tasks: dict[str, Any], failed: str, revised: Any = None, outputs: Any = None, **top: Any
+) -> tuple[str, str]:
     """Plan the rescue of a run in which the task `failed` has failed.
 
     Returns:
@@ -156,32 +161,37 @@ def after(tasks: dict[str, Any], failed: str, mended: Any = None, outputs: Any =
     known = compute_task_digests(old)
     done = list_completed_tasks(old, dict.fromkeys(known, TaskState.SUCCEEDED) | {failed: TaskState.FAILED}, known)
     file = {"workflow": "w", "tasks": {name: {"digest": known[name], "output": outputs.get(name)} for name in done}}
-    new = plan_rescue(WorkflowDefinition.parse({**written, "tasks": mended or tasks}), file, planned)
+    new = plan_rescue(WorkflowDefinition.parse({**written, "tasks": revised or tasks}), file, planned)
     return "".join(new.definition.task_names), "".join(new.done)
 
 
-ADDING = {
+GENERATING_TASKS = {
     "a": {**CALL, "generates_tasks": True},
     "b": {**CALL, "needs": [{"task": "a", "with_generated": True}]},
     "c": CALL,
 }
-ADDED = {"a": {"tasks": {"x": {**CALL, "needs": ["c"]}, "y": ADDING["a"]}}, "y": {"tasks": {"z": CALL}}}
+GENERATED_OUTPUTS = {
+    "a": {"tasks": {"x": {**CALL, "needs": ["c"]}, "y": GENERATING_TASKS["a"]}},
+    "y": {"tasks": {"z": CALL}},
+}
 
 
 def test_rescue_includes_tasks_generated_by_completed_tasks() -> None:
-    assert after(ADDING, "x", outputs=ADDED) == ("abcxyz", "acyz")
-    assert after(ADDING, "y", outputs=ADDED) == ("abcxy", "acx")
+    assert plan_after_failure(GENERATING_TASKS, "x", outputs=GENERATED_OUTPUTS) == ("abcxyz", "acyz")
+    assert plan_after_failure(GENERATING_TASKS, "y", outputs=GENERATED_OUTPUTS) == ("abcxy", "acx")
 
 
 def test_generated_map_keeps_outputs_of_all_items() -> None:
     outputs = {"a": {"tasks": {"x": {**CALL, "for_each": [1, 2]}}}, "x": ["x" * 40_000] * 2}
-    assert after(ADDING, "b", outputs=outputs) == ("abcx", "acx")
+    assert plan_after_failure(GENERATING_TASKS, "b", outputs=outputs) == ("abcx", "acx")
 
 
 def test_generator_runs_again_if_it_changed_or_its_tasks_are_now_invalid() -> None:
-    mended = {**ADDING, "a": {"generates_tasks": True, "call": {"function": "demo.g"}}}
-    assert after(ADDING, "x", mended, ADDED) == ("abc", "c")
-    assert after(ADDING, "x", {"a": ADDING["a"], "b": ADDING["b"]}, ADDED) == ("ab", "")
+    revised = {**GENERATING_TASKS, "a": {"generates_tasks": True, "call": {"function": "demo.g"}}}
+    assert plan_after_failure(GENERATING_TASKS, "x", revised, GENERATED_OUTPUTS) == ("abc", "c")
+    assert plan_after_failure(
+        GENERATING_TASKS, "x", {"a": GENERATING_TASKS["a"], "b": GENERATING_TASKS["b"]}, GENERATED_OUTPUTS
+    ) == ("ab", "")
 
 
 def job(needs: str = "", **more: Any) -> dict[str, Any]:
@@ -210,8 +220,8 @@ DELIVERS = {"stage": [{"from": "t", "to": "file:t"}]}
     ],
 )
 def test_task_runs_again_if_remaining_tasks_may_need_its_files(tasks: dict[str, Any], done: str) -> None:
-    assert after(tasks, "z")[1] == done
+    assert plan_after_failure(tasks, "z")[1] == done
 
 
 def test_finally_task_may_need_files_of_any_task() -> None:
-    assert after({"a": WRITES, "b": CALL, "z": DELIVERS}, "z", **{"finally": ["z"]})[1] == "b"
+    assert plan_after_failure({"a": WRITES, "b": CALL, "z": DELIVERS}, "z", **{"finally": ["z"]})[1] == "b"

@@ -29,7 +29,7 @@ from warrener_services.gateway.routes.run_commands import approve, pause, rerun,
 CHAIN = {"a": call(), "b": call(needs=["a"], timeout="1h")}
 
 
-async def answers(harness: SchedulerHarness, *requests: Awaitable[Any]) -> list[Any]:
+async def run_requests(harness: SchedulerHarness, *requests: Awaitable[Any]) -> list[Any]:
     """Make the scheduler poll for commands until all requests have finished, and return their results or exceptions."""
     requester = asyncio.gather(*requests, return_exceptions=True)
     while not requester.done():
@@ -48,23 +48,23 @@ async def test_scheduler_rejection_is_returned_as_conflict_error(
 ) -> None:
     run = submit_run(harness, CHAIN)
     finish_call(harness, call_worker, "a")
-    reported = await answers(
+    results = await run_requests(
         harness,
         rerun(run, RerunRequest(tasks=["a"]), TOKEN_HOLDER, gateway),
         skip(run, SkipTaskRequest(task="a"), gateway),
         approve(run, ApprovalRequest(task="b"), gateway),
         change(run, ChangeRunRequest(task="a", fields={"timeout": 5}), TOKEN_HOLDER, gateway),
     )
-    assert {type(one) for one in reported} == {ConflictError}
+    assert {type(one) for one in results} == {ConflictError}
     problems = [one.problem for one in status(harness, run).audit_log]
-    assert [*map(str, reported)] == [f"run {run} was not changed: {problem}" for problem in problems]
+    assert [*map(str, results)] == [f"run {run} was not changed: {problem}" for problem in problems]
 
 
 async def test_identical_concurrent_commands_get_separate_results(
     harness: SchedulerHarness, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, CHAIN)
-    first, second = await answers(
+    first, second = await run_requests(
         harness, *(skip(run, SkipTaskRequest(task="b", name="ada"), gateway) for _ in range(2))
     )
     assert (first.pending, first.unfinished) == ("", 1)
@@ -72,24 +72,24 @@ async def test_identical_concurrent_commands_get_separate_results(
     assert [one.ticket == first.ticket for one in status(harness, run).audit_log] == [True, False]
 
 
-@pytest.mark.parametrize("what", ["rerun", "skip"])
+@pytest.mark.parametrize("action", ["rerun", "skip"])
 async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
     harness: SchedulerHarness,
     call_worker: FakeWorker,
     gateway: GatewayContext,
     monkeypatch: pytest.MonkeyPatch,
-    what: str,
+    action: str,
 ) -> None:
     monkeypatch.setattr(run_commands, "COMMAND_TIMEOUT_S", 0.01)
     run = submit_run(harness, CHAIN)
     finish_call(harness, call_worker, "a", code=1)
     assert status(harness, run).is_finished
-    answer = await {
+    response = await {
         "rerun": lambda: rerun(run, RerunRequest(), TOKEN_HOLDER, gateway),
         "skip": lambda: skip(run, SkipTaskRequest(task="a", succeeded=True), gateway),
-    }[what]()
-    assert "stored but has not been processed yet: the scheduler is still busy" in answer.pending
-    assert (answer.state, answer.is_finished, status(harness, run).is_finished) == ("failed", False, False)
+    }[action]()
+    assert "stored but has not been processed yet: the scheduler is still busy" in response.pending
+    assert (response.state, response.is_finished, status(harness, run).is_finished) == ("failed", False, False)
     harness.advance(seconds=1)
     assert (status(harness, run).state, status(harness, run).resume_pending) == ("running", False)
 
@@ -100,8 +100,8 @@ async def test_command_returns_pending_immediately_if_run_has_no_scheduler(
     run = submit_run(harness, CHAIN)
     harness.transact(lambda tx: tx.shards.release(harness.epochs))
     async with asyncio.timeout(0):
-        answer = await pause(run, RunCommandRequest(), gateway)
-    assert "no scheduler is currently responsible for the run" in answer.pending
+        response = await pause(run, RunCommandRequest(), gateway)
+    assert "no scheduler is currently responsible for the run" in response.pending
 
 
 async def test_stored_command_is_reported_as_pending_if_store_becomes_unavailable(
@@ -120,7 +120,7 @@ async def test_change_records_previous_values_and_claimed_name(
 ) -> None:
     run = submit_run(harness, CHAIN)
     request = ChangeRunRequest(task="b", fields={"timeout": "2h", "priority": 9}, name="root")
-    await answers(harness, change(run, request, TOKEN_HOLDER, gateway))
+    await run_requests(harness, change(run, request, TOKEN_HOLDER, gateway))
     (done,) = status(harness, run).audit_log
     assert (done.actor, done.problem) == ("token (claims to be 'root')", None)
     assert done.detail["was"]["fields"] == {"timeout": "1h", "priority": None}

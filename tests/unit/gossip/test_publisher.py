@@ -131,7 +131,7 @@ class GossipTestbed:
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[GossipTestbed]:
+async def testbed() -> AsyncIterator[GossipTestbed]:
     async with GossipTestbed().running() as world:
         yield world
 
@@ -140,9 +140,9 @@ def names(message: MembershipUpdate) -> dict[str, str]:
     return {member.name: member.status for member in message.members}
 
 
-async def test_snapshot_is_published_as_full_update(world):
-    world.emit_change(A, B, full=True)
-    message = await world.next_message()
+async def test_snapshot_is_published_as_full_update(testbed):
+    testbed.emit_change(A, B, full=True)
+    message = await testbed.next_message()
     assert message.is_snapshot
     assert [member.model_dump() for member in message.members] == [
         {"name": "a", "status": "alive", "address": "10.0.0.1:7946", "tags": {}},
@@ -150,51 +150,51 @@ async def test_snapshot_is_published_as_full_update(world):
     ]
 
 
-async def test_change_is_published_immediately_with_only_changed_member(world):
-    world.emit_change(A, B, full=True)
-    await world.next_message()
-    world.emit_change(B_FAILED)
-    message = await world.next_message()
+async def test_change_is_published_immediately_with_only_changed_member(testbed):
+    testbed.emit_change(A, B, full=True)
+    await testbed.next_message()
+    testbed.emit_change(B_FAILED)
+    message = await testbed.next_message()
     assert not message.is_snapshot
     assert names(message) == {"b": "failed"}
 
 
-async def test_unchanged_member_is_not_published(world):
-    world.emit_change(A, B, full=True)
-    await world.next_message()
-    world.emit_change(A)
-    world.emit_change(B_FAILED)
-    assert names(await world.next_message()) == {"b": "failed"}
+async def test_unchanged_member_is_not_published(testbed):
+    testbed.emit_change(A, B, full=True)
+    await testbed.next_message()
+    testbed.emit_change(A)
+    testbed.emit_change(B_FAILED)
+    assert names(await testbed.next_message()) == {"b": "failed"}
 
 
-async def test_snapshot_is_published_even_if_nothing_changed(world):
-    world.emit_change(A, full=True)
-    first = await world.next_message()
-    world.emit_change(A, full=True)
-    assert await world.next_message() == first
+async def test_snapshot_is_published_even_if_nothing_changed(testbed):
+    testbed.emit_change(A, full=True)
+    first = await testbed.next_message()
+    testbed.emit_change(A, full=True)
+    assert await testbed.next_message() == first
 
 
-async def test_heartbeat_request_is_answered_with_snapshot(world):
-    world.emit_change(A, B, full=True)
-    await world.next_message()
-    world.emit_change(B_FAILED)
-    await world.next_message()
-    await world.call()
-    message = await world.next_message()
+async def test_heartbeat_request_is_answered_with_snapshot(testbed):
+    testbed.emit_change(A, B, full=True)
+    await testbed.next_message()
+    testbed.emit_change(B_FAILED)
+    await testbed.next_message()
+    await testbed.call()
+    message = await testbed.next_message()
     assert message.is_snapshot
     assert names(message) == {"a": "alive", "b": "failed"}
 
 
-async def test_publishing_without_subscribers_is_not_an_error(world):
-    world.emit_change(A, full=True)
-    (delivery,) = await world.subscription.receive(1)
+async def test_publishing_without_subscribers_is_not_an_error(testbed):
+    testbed.emit_change(A, full=True)
+    (delivery,) = await testbed.subscription.receive(1)
     assert (delivery.exchange, delivery.routing_key) == (CONTROL_EXCHANGE, "member")
-    await world.subscription.close()
+    await testbed.subscription.close()
     # There is no subscriber now. The message must be dropped without being returned or raising an error.
-    world.emit_change(A, full=True)
-    world.subscription = await world.broker.subscribe([get_control_queue("scheduler-2", "member")], prefetch=10)
-    world.emit_change(B_FAILED)
-    while names(await world.next_message()).get("b") != "failed":
+    testbed.emit_change(A, full=True)
+    testbed.subscription = await testbed.broker.subscribe([get_control_queue("scheduler-2", "member")], prefetch=10)
+    testbed.emit_change(B_FAILED)
+    while names(await testbed.next_message()).get("b") != "failed":
         pass
 
 
@@ -211,25 +211,25 @@ async def test_membership_outage_is_logged_once_and_retried():
     assert about[0]["reason"] == "the agent cannot be reached"
 
 
-async def test_heartbeat_request_during_membership_outage_gets_no_stale_snapshot(world):
-    world.emit_change(A, B, full=True)
-    await world.next_message()
-    world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
-    await wait_until(lambda: world.gossip.begun >= 2)
-    await world.call()
-    (calls,) = world.broker.node.route(CONTROL_EXCHANGE, "heartbeat-request")
+async def test_heartbeat_request_during_membership_outage_gets_no_stale_snapshot(testbed):
+    testbed.emit_change(A, B, full=True)
+    await testbed.next_message()
+    testbed.gossip.script.put_nowait(MembershipUnavailableError("gone"))
+    await wait_until(lambda: testbed.gossip.begun >= 2)
+    await testbed.call()
+    (calls,) = testbed.broker.node.route(CONTROL_EXCHANGE, "heartbeat-request")
     await wait_until(lambda: not len(calls))
-    world.emit_change(A, full=True)
-    assert names(await world.next_message()) == {"a": "alive"}
+    testbed.emit_change(A, full=True)
+    assert names(await testbed.next_message()) == {"a": "alive"}
 
 
-async def test_changes_during_membership_outage_are_logged(world):
-    world.emit_change(A, B, full=True)
-    await world.next_message()
+async def test_changes_during_membership_outage_are_logged(testbed):
+    testbed.emit_change(A, B, full=True)
+    await testbed.next_message()
     with capture_logs() as logs:
-        world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
-        world.emit_change(A, B_FAILED, full=True)
-        await world.next_message()
+        testbed.gossip.script.put_nowait(MembershipUnavailableError("gone"))
+        testbed.emit_change(A, B_FAILED, full=True)
+        await testbed.next_message()
     assert [(line["member"], line["change"]) for line in logs if "change" in line] == [("b", "failed")]
 
 
@@ -266,14 +266,14 @@ async def test_broker_outage_is_cleared_when_there_is_nothing_to_publish():
 
 
 def test_component_is_available_once_no_active_caller_is_failing():
-    absence = OutageTracker("broker", listener := RecordingListener())
-    absence.clear_caller("publishing")  # This caller has not reported anything yet.
+    tracker = OutageTracker("broker", listener := RecordingListener())
+    tracker.clear_caller("publishing")  # This caller has not reported anything yet.
     assert listener.received == []
-    absence.record_failure("publishing", BrokerUnavailableError("x"))
-    absence.record_failure("listening", BrokerUnavailableError("x"))
-    absence.clear_caller("publishing")
+    tracker.record_failure("publishing", BrokerUnavailableError("x"))
+    tracker.record_failure("listening", BrokerUnavailableError("x"))
+    tracker.clear_caller("publishing")
     assert listener.received == ["away", "away"]
-    absence.record_success("listening")
+    tracker.record_success("listening")
     assert listener.received == ["away", "away", "back"]
 
 

@@ -32,10 +32,10 @@ histories = st.lists(partials | fulls, max_size=6)
 
 
 def apply_changes(*changes: MembershipChange) -> MembershipSnapshot:
-    picture = MembershipSnapshot()
+    snapshot = MembershipSnapshot()
     for change in changes:
-        picture, _ = apply_membership_change(picture, change)
-    return picture
+        snapshot, _ = apply_membership_change(snapshot, change)
+    return snapshot
 
 
 def member(status: MemberStatus, **tags: str) -> Member:
@@ -51,25 +51,25 @@ def test_full_snapshot_overrides_any_sequence_of_partial_changes(changes, full, 
 
 @given(history=histories, change=partials | fulls)
 def test_repeated_change_yields_no_events(history, change):
-    picture = apply_changes(*history, change)
-    again, notices = apply_membership_change(picture, change)
-    assert again == picture
-    assert notices == ()
+    snapshot = apply_changes(*history, change)
+    again, events = apply_membership_change(snapshot, change)
+    assert again == snapshot
+    assert events == ()
 
 
 @given(history=histories, change=partials | fulls)
 def test_events_are_sufficient_to_rebuild_new_snapshot(history, change):
     old = apply_changes(*history)
-    new, notices = apply_membership_change(old, change)
-    led, _ = apply_membership_change(old, MembershipChange([notice.member for notice in notices], is_snapshot=False))
-    assert led.alive_names == new.alive_names
-    assert all(led.members[name] == stored for name, stored in new.members.items())
+    new, events = apply_membership_change(old, change)
+    rebuilt, _ = apply_membership_change(old, MembershipChange([event.member for event in events], is_snapshot=False))
+    assert rebuilt.alive_names == new.alive_names
+    assert all(rebuilt.members[name] == stored for name, stored in new.members.items())
 
 
 @given(history=histories, change=partials | fulls)
 def test_change_yields_at_most_one_event_per_member(history, change):
-    _, notices = apply_membership_change(apply_changes(*history), change)
-    names = [notice.member.name for notice in notices]
+    _, events = apply_membership_change(apply_changes(*history), change)
+    names = [event.member.name for event in events]
     assert len(names) == len(set(names))
 
 
@@ -82,7 +82,7 @@ def test_applying_change_does_not_mutate_old_snapshot(history, change):
 
 
 @pytest.mark.parametrize(
-    ("before", "now", "updates"),
+    ("before", "now", "event_type"),
     [
         (None, MemberStatus.ALIVE, MembershipEventType.JOINED),
         (None, MemberStatus.LEAVING, MembershipEventType.JOINED),
@@ -101,26 +101,26 @@ def test_applying_change_does_not_mutate_old_snapshot(history, change):
         (MemberStatus.LEFT, MemberStatus.FAILED, MembershipEventType.FAILED),
     ],
 )
-def test_status_change_yields_matching_event(before, now, updates):
-    picture = apply_changes(MembershipChange([member(before)], is_snapshot=True)) if before else MembershipSnapshot()
-    _, notices = apply_membership_change(picture, MembershipChange([member(now)], is_snapshot=False))
-    assert notices == ((MembershipEvent(updates, member(now)),) if updates else ())
+def test_status_change_yields_matching_event(before, now, event_type):
+    snapshot = apply_changes(MembershipChange([member(before)], is_snapshot=True)) if before else MembershipSnapshot()
+    _, events = apply_membership_change(snapshot, MembershipChange([member(now)], is_snapshot=False))
+    assert events == ((MembershipEvent(event_type, member(now)),) if event_type else ())
 
 
 def test_tag_change_yields_updated_event():
-    picture = apply_changes(MembershipChange([member(MemberStatus.ALIVE, free="1")], is_snapshot=True))
+    snapshot = apply_changes(MembershipChange([member(MemberStatus.ALIVE, free="1")], is_snapshot=True))
     now = member(MemberStatus.ALIVE, free="0")
-    assert apply_membership_change(picture, MembershipChange([now], is_snapshot=False))[1] == (
+    assert apply_membership_change(snapshot, MembershipChange([now], is_snapshot=False))[1] == (
         MembershipEvent(MembershipEventType.UPDATED, now),
     )
 
 
 @pytest.mark.parametrize("status", list(MemberStatus))
 def test_member_missing_from_full_snapshot_is_forgotten(status):
-    picture = apply_changes(MembershipChange([member(status)], is_snapshot=True))
-    new, notices = apply_membership_change(picture, MembershipChange([], is_snapshot=True))
+    snapshot = apply_changes(MembershipChange([member(status)], is_snapshot=True))
+    new, events = apply_membership_change(snapshot, MembershipChange([], is_snapshot=True))
     assert new == MembershipSnapshot()
-    assert notices == (MembershipEvent(MembershipEventType.FORGOTTEN, member(MemberStatus.LEFT)),)
+    assert events == (MembershipEvent(MembershipEventType.FORGOTTEN, member(MemberStatus.LEFT)),)
 
 
 def test_leaving_member_counts_as_alive():

@@ -43,15 +43,15 @@ class ScriptedCommandRunner:
         return [at_s for at_s, argv in self.calls if argv[0] == command]
 
 
-class InMemory:
+class InMemoryBatchStore:
     """An in-memory replacement for `BatchStore`."""
 
     def __init__(self) -> None:
         self.sizes: list[int] = []
-        self.begun: dict[str, str] = {}
+        self.started: dict[str, str] = {}
 
     def find_started_id(self, name: str) -> str | None:
-        return self.begun.get(name)
+        return self.started.get(name)
 
     def create(self, attempts: Collection[AttemptSubmission]) -> StoredBatch:
         self.sizes.append(len(attempts))
@@ -66,37 +66,37 @@ class InMemory:
         pass
 
 
-def takes_all(command: str, query: BatchCommand[Any]) -> CommandResult:
+def accept_all(command: str, query: BatchCommand[Any]) -> CommandResult:
     return CommandResult(0, "7" if command == "sbatch" else HEADER)
 
 
 # ── Rate limits ──
 
 
-def sparing(reach: ScriptedCommandRunner) -> RateLimitedRunner:
-    return RateLimitedRunner(reach, SlurmBatchSystem().is_rate_limited, queries_per_minute=6, updates_per_second=2)
+def make_rate_limited_runner(runner: ScriptedCommandRunner) -> RateLimitedRunner:
+    return RateLimitedRunner(runner, SlurmBatchSystem().is_rate_limited, queries_per_minute=6, updates_per_second=2)
 
 
 @virtual_time
 async def test_commands_to_batch_system_are_rate_limited() -> None:
-    reach = ScriptedCommandRunner(takes_all)
-    way = sparing(reach)
+    runner = ScriptedCommandRunner(accept_all)
+    limited = make_rate_limited_runner(runner)
     await asyncio.gather(
-        *(way.run(SlurmBatchSystem().build_status_command()) for _ in range(13)),
-        *(way.run(SlurmBatchSystem().build_cancel_command("7")) for _ in range(5)),
+        *(limited.run(SlurmBatchSystem().build_status_command()) for _ in range(13)),
+        *(limited.run(SlurmBatchSystem().build_cancel_command("7")) for _ in range(5)),
     )
-    assert reach.times("squeue") == [0.0] * 6 + [60.0] * 6 + [120.0]
-    assert reach.times("scancel") == [0.0, 0.0, 1.0, 1.0, 2.0]
+    assert runner.times("squeue") == [0.0] * 6 + [60.0] * 6 + [120.0]
+    assert runner.times("scancel") == [0.0, 0.0, 1.0, 1.0, 2.0]
 
 
 @virtual_time
 async def test_rate_limit_warning_halves_request_rate_for_ten_minutes() -> None:
     text = ["squeue: error: RPC rate limited 3 times. Sleeping for 4 seconds then trying again."]
-    reach = ScriptedCommandRunner(lambda _, __: CommandResult(0, HEADER, text.pop() if text else ""))
-    way = sparing(reach)
+    runner = ScriptedCommandRunner(lambda _, __: CommandResult(0, HEADER, text.pop() if text else ""))
+    limited = make_rate_limited_runner(runner)
     for _ in range(31):
-        await way.run(SlurmBatchSystem().build_status_command())
-    times = reach.times("squeue")
+        await limited.run(SlurmBatchSystem().build_status_command())
+    times = runner.times("squeue")
     assert times[:6] == [0.0] * 3 + [60.0] * 3
     assert len([at_s for at_s in times if at_s < SLOWDOWN_DURATION_S]) == 30
 
@@ -104,8 +104,10 @@ async def test_rate_limit_warning_halves_request_rate_for_ten_minutes() -> None:
 # ── Submitting ──
 
 
-def submitter(reach: ScriptedCommandRunner, directories: InMemory, present: Callable[[], JobCounts]) -> BatchSubmitter:
-    return BatchSubmitter(directories, SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, present)  # type: ignore[arg-type]
+def submitter(
+    runner: ScriptedCommandRunner, directories: InMemoryBatchStore, present: Callable[[], JobCounts]
+) -> BatchSubmitter:
+    return BatchSubmitter(directories, SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, present)  # type: ignore[arg-type]
 
 
 def attempt(number: int) -> AttemptSubmission:
@@ -122,28 +124,28 @@ async def submit_in_a_stream(to: BatchSubmitter, number: int, every_s: float) ->
 
 @virtual_time
 async def test_single_attempt_is_submitted_without_waiting_for_batch() -> None:
-    reach, directories = ScriptedCommandRunner(takes_all), InMemory()
-    await submit_in_a_stream(submitter(reach, directories, lambda: JobCounts(0, 0)), 3, every_s=20.0)
-    assert reach.times("sbatch") == pytest.approx([0.2, 20.2, 40.2])
+    runner, directories = ScriptedCommandRunner(accept_all), InMemoryBatchStore()
+    await submit_in_a_stream(submitter(runner, directories, lambda: JobCounts(0, 0)), 3, every_s=20.0)
+    assert runner.times("sbatch") == pytest.approx([0.2, 20.2, 40.2])
 
 
 @virtual_time
 async def test_batch_with_started_job_is_confirmed_while_batch_system_is_down() -> None:
-    reach, directories = ScriptedCommandRunner(lambda _, __: CommandResult(None)), InMemory()
-    to = submitter(reach, directories, lambda: JobCounts(0, 0))
+    runner, directories = ScriptedCommandRunner(lambda _, __: CommandResult(None)), InMemoryBatchStore()
+    to = submitter(runner, directories, lambda: JobCounts(0, 0))
     late, earlier, behind = (directories.create([attempt(number)]) for number in range(3))
     confirming = asyncio.create_task(to.confirm(late))
     await asyncio.sleep(100)
-    directories.begun[earlier.batch.name] = "8"
+    directories.started[earlier.batch.name] = "8"
     assert await asyncio.wait_for(to.confirm(earlier), 1) == replace(earlier, id="8")
-    asyncio.get_running_loop().call_later(5, directories.begun.update, {behind.batch.name: "9"})
+    asyncio.get_running_loop().call_later(5, directories.started.update, {behind.batch.name: "9"})
     assert await asyncio.wait_for(to.confirm(behind), 5 + DEFAULT_BATCH_TIMEOUTS.confirm_poll_s) == replace(
         behind, id="9"
     )
     assert not confirming.done()
-    directories.begun[late.batch.name] = "7"
+    directories.started[late.batch.name] = "7"
     assert await asyncio.wait_for(confirming, DEFAULT_BATCH_TIMEOUTS.confirm_poll_s) == replace(late, id="7")
-    assert not reach.times("sbatch")
+    assert not runner.times("sbatch")
 
 
 @pytest.mark.parametrize(
@@ -165,9 +167,9 @@ def test_only_job_of_same_batch_confirms_submission(tmp_path: Path, owner: str, 
 
 @virtual_time
 async def test_batches_grow_when_many_jobs_are_queued() -> None:
-    reach, directories = ScriptedCommandRunner(takes_all), InMemory()
+    runner, directories = ScriptedCommandRunner(accept_all), InMemoryBatchStore()
     await submit_in_a_stream(
-        submitter(reach, directories, lambda: JobCounts(*[sum(directories.sizes)] * 2)), 10_000, every_s=0.01
+        submitter(runner, directories, lambda: JobCounts(*[sum(directories.sizes)] * 2)), 10_000, every_s=0.01
     )
     assert sum(directories.sizes) == 10_000
     assert len(directories.sizes) <= 40
@@ -189,21 +191,21 @@ def test_submission_is_deferred_while_host_cannot_reach_slurm(description: str) 
 @virtual_time
 async def test_submit_limit_defers_submissions_until_tenth_of_jobs_have_left() -> None:
     description = "sbatch: error: AssocMaxSubmitJobLimit\nsbatch: error: Batch job submission failed: Job violates"
-    reach, directories, there = (
+    runner, directories, there = (
         ScriptedCommandRunner(lambda *_: CommandResult(1, stderr=description)),
-        InMemory(),
+        InMemoryBatchStore(),
         [JobCounts(1000, 900)],
     )
-    to = submitter(reach, directories, lambda: there[0])
+    to = submitter(runner, directories, lambda: there[0])
     answers = await asyncio.gather(*(to.submit(attempt(number)) for number in range(1200)))
     assert all(isinstance(answer, SubmitDeferred) for answer in answers)
-    request = len(reach.calls)
+    request = len(runner.calls)
     assert request < 12
     assert isinstance(await to.submit(attempt(0)), SubmitDeferred)
-    assert len(reach.calls) == request
+    assert len(runner.calls) == request
     there[0] = JobCounts(899, 800)
     await to.submit(attempt(0))
-    assert len(reach.calls) > request
+    assert len(runner.calls) > request
 
 
 # ── Cancelling ──
@@ -212,7 +214,7 @@ async def test_submit_limit_defers_submissions_until_tenth_of_jobs_have_left() -
 @virtual_time
 async def test_whole_array_is_cancelled_in_one_command_before_partial_arrays() -> None:
     rows = [f"{array}_{location}|PENDING|Priority||wr{array:012}" for array in (7, 8) for location in range(12)]
-    reach = ScriptedCommandRunner(
+    runner = ScriptedCommandRunner(
         lambda command, _: CommandResult(0, HEADER + "\n".join(rows) if command == "squeue" else "")
     )
 
@@ -220,36 +222,36 @@ async def test_whole_array_is_cancelled_in_one_command_before_partial_arrays() -
         ours = [row for array in (7, 8) for row in queue.get_batch_statuses(f"wr{array:012}")]
         await queue.cancel([row for row in ours if row.batch_id == "8" or row.member.index_in_batch in (0, 1, 2, 5)])
 
-    queue = BatchQueueCache(SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, received)
+    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, received)
     for array in (7, 8):
         queue.add_id(f"wr{array:012}", str(array))
     queue.refresh_if_due()
     await asyncio.sleep(1)
-    assert [argv for _, argv in reach.calls[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
+    assert [argv for _, argv in runner.calls[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
 
 
 @virtual_time
 async def test_burst_of_cancels_causes_few_polls_and_one_final_poll() -> None:
-    reach, started_s = ScriptedCommandRunner(takes_all), asyncio.get_running_loop().time()
-    queue = BatchQueueCache(SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, lambda _: asyncio.sleep(0))
+    runner, started_s = ScriptedCommandRunner(accept_all), asyncio.get_running_loop().time()
+    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, lambda _: asyncio.sleep(0))
     for step in range(80):
         if step <= 30:
             queue.refresh_debounced()
         queue.refresh_if_due()
         await asyncio.sleep(0.5)
-    assert [at_s - started_s for at_s in reach.times("squeue")] == pytest.approx([0, 10.5, 16], abs=0.6)
+    assert [at_s - started_s for at_s in runner.times("squeue")] == pytest.approx([0, 10.5, 16], abs=0.6)
 
 
 @virtual_time
 async def test_jobs_with_our_name_but_foreign_id_are_ignored() -> None:
     name = "wr000000000001"
     rows = f"9_0|PENDING|PartitionTimeLimit||{name} \n7_0|PENDING|Priority||{name} "
-    reach = ScriptedCommandRunner(lambda command, _: CommandResult(0, "" if command == "scancel" else HEADER + rows))
-    queue = BatchQueueCache(SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, lambda _: queue.cancel_batch(name))
+    runner = ScriptedCommandRunner(lambda command, _: CommandResult(0, "" if command == "scancel" else HEADER + rows))
+    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, lambda _: queue.cancel_batch(name))
     queue.add_id(name, "7")
     queue.refresh_if_due()
     await asyncio.sleep(1)
-    assert [argv for _, argv in reach.calls[1:]] == [("scancel", "7")]
+    assert [argv for _, argv in runner.calls[1:]] == [("scancel", "7")]
     assert [row.id for row in (*queue.get_member_statuses(BatchMember(name, 0)), *await queue.get_history([name]))] == [
         "7_0",
         "7_0",

@@ -23,16 +23,16 @@ async def test_remote_reads_whole_handshake_before_reporting_error(
     before: str, description: str, tmp_path: Path
 ) -> None:
     (tmp_path / "file").touch()
-    there = await asyncio.create_subprocess_exec(
+    remote = await asyncio.create_subprocess_exec(
         sys.executable, "-c", before + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
     )
-    assert there.stdout is not None
-    assert there.stdin is not None
+    assert remote.stdout is not None
+    assert remote.stdin is not None
     text = {"root": str(tmp_path / "file" / "x"), "more than a pipe holds": "x" * 200_000}
     with pytest.raises(UnavailableError, match=description):
-        await RpcChannel(there.stdout, there.stdin, lambda: None).handshake(text)
-    await there.stdin.drain()  # This raises if the remote side did not read everything.
-    await there.communicate()
+        await RpcChannel(remote.stdout, remote.stdin, lambda: None).handshake(text)
+    await remote.stdin.drain()  # This raises if the remote side did not read everything.
+    await remote.communicate()
 
 
 @pytest.mark.parametrize("module", ["target_server", "run_dir_server", "diagnostics", "cleanup_server"])
@@ -63,10 +63,10 @@ def main(options):
 
 
 async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path: Path) -> None:
-    there = await asyncio.create_subprocess_exec(
+    remote = await asyncio.create_subprocess_exec(
         sys.executable, "-c", WAITS + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
     )
-    channel = RpcChannel(there.stdout, there.stdin, there.stdin.close)
+    channel = RpcChannel(remote.stdout, remote.stdin, remote.stdin.close)
     await channel.handshake({"root": str(tmp_path), "module": "__main__"})
     requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("clean_up", "poll")]
     await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up", "poll"])
@@ -74,4 +74,4 @@ async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path
         one.cancel()
     await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up"])
     channel.close()
-    await there.communicate()
+    await remote.communicate()

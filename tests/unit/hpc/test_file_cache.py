@@ -19,7 +19,7 @@ from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote.file_cache import JobFileCache
 
 
-def bring(cache: JobFileCache, attempt: Path, data: bytes) -> bool:
+def provide_file(cache: JobFileCache, attempt: Path, data: bytes) -> bool:
     """Provide a file to an attempt, and return whether it had to be uploaded."""
     file, directory = JobFile("data", "file", 0o600, len(data), sha256(data).hexdigest()), attempt / "files"
     if missing := cache.fill_from_cache(directory, [file]):
@@ -32,34 +32,36 @@ def bring(cache: JobFileCache, attempt: Path, data: bytes) -> bool:
 
 def test_cache_stays_within_size_limit_and_keeps_files_in_use(tmp_path: Path) -> None:
     cache = JobFileCache(tmp_path / "inputs", "hpc", 500)
-    bring(cache, tmp_path / "long", b"x" * 100)
+    provide_file(cache, tmp_path / "long", b"x" * 100)
     for n in range(20):
-        bring(cache, tmp_path / "short", bytes([n]) * 100)
+        provide_file(cache, tmp_path / "short", bytes([n]) * 100)
         cache.remove(tmp_path / "short")
         assert len(list(tmp_path.glob("inputs/*"))) <= 5
-    assert not bring(cache, tmp_path / "late", b"x" * 100)
+    assert not provide_file(cache, tmp_path / "late", b"x" * 100)
 
 
 def test_file_larger_than_cache_is_reused_by_consecutive_jobs(tmp_path: Path) -> None:
-    cache, travelled = JobFileCache(tmp_path / "inputs", "hpc", 10), []
+    cache, uploaded = JobFileCache(tmp_path / "inputs", "hpc", 10), []
     for n in range(3):
-        travelled.append(bring(cache, tmp_path / "job", b"x" * 100))
+        uploaded.append(provide_file(cache, tmp_path / "job", b"x" * 100))
         (tmp_path / "job/files/out").write_text(str(n))
         cache.cache_outputs(tmp_path / "job/files", ["out"])
         cache.remove(tmp_path / "job")
-    assert travelled == [True, False, False]
+    assert uploaded == [True, False, False]
 
 
-@pytest.mark.parametrize("spoil", [os.mkfifo, Path.mkdir, lambda path: path.symlink_to("/dev/zero"), Path.touch])
-def test_file_is_uploaded_again_if_job_tampered_with_cache_entry(tmp_path: Path, spoil: Callable[[Path], None]) -> None:
+@pytest.mark.parametrize("tamper", [os.mkfifo, Path.mkdir, lambda path: path.symlink_to("/dev/zero"), Path.touch])
+def test_file_is_uploaded_again_if_job_tampered_with_cache_entry(
+    tmp_path: Path, tamper: Callable[[Path], None]
+) -> None:
     (tmp_path / "inputs").mkdir()
-    spoil(tmp_path / "inputs" / sha256(b"right").hexdigest())
-    assert bring(JobFileCache(tmp_path / "inputs", "hpc", 500), tmp_path / "job", b"right")
+    tamper(tmp_path / "inputs" / sha256(b"right").hexdigest())
+    assert provide_file(JobFileCache(tmp_path / "inputs", "hpc", 500), tmp_path / "job", b"right")
 
 
 def test_cache_is_emptied_if_disk_fills_during_upload(small_disk: Path) -> None:
     cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
-    bring(cache, small_disk / "earlier", b"x" * 1000)
+    provide_file(cache, small_disk / "earlier", b"x" * 1000)
     cache.remove(small_disk / "earlier")
     with pytest.raises(DiskFullError, match="the disk or quota is full"):
         cache.write(small_disk / "job/files", "0" * 64, 0, bytes(2 * 1024 * 1024))
@@ -80,22 +82,22 @@ def test_partial_upload_of_cancelled_job_is_evicted_after_some_minutes(small_dis
     cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     cache.write(small_disk / "cancelled/files", "0" * 64, 0, bytes(800_000))
     (part,) = small_disk.glob("inputs/.*")
-    bring(cache, small_disk / "earlier", b"too small to help")
+    provide_file(cache, small_disk / "earlier", b"too small to help")
     cache.remove(small_disk / "earlier")
     with pytest.raises(DiskFullError):
-        bring(cache, small_disk / "job", bytes(200_000))
+        provide_file(cache, small_disk / "job", bytes(200_000))
     assert len(list(small_disk.glob("inputs/*"))) == 2
     os.utime(part, (0, part.stat().st_mtime - 600))
-    assert bring(cache, small_disk / "job", bytes(200_000))
+    assert provide_file(cache, small_disk / "job", bytes(200_000))
 
 
 def test_copy_from_lost_connection_waits_for_lock_and_skips_started_job(tmp_path: Path) -> None:
     cache, attempt = JobFileCache(tmp_path / "inputs", "hpc", 500), tmp_path / "work/job"
-    bring(cache, attempt, b"input")
+    provide_file(cache, attempt, b"input")
     file = JobFile("data", "file", 0o600, 5, sha256(b"input").hexdigest())
-    with ThreadPoolExecutor(1) as old_program, (attempt / "lock").open("a") as lock:
+    with ThreadPoolExecutor(1) as old_helper, (attempt / "lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        late = old_program.submit(cache.fill_from_cache, attempt / "files", [file])
+        late = old_helper.submit(cache.fill_from_cache, attempt / "files", [file])
         assert not wait([late], 0.1).done
         (tmp_path / "attempts/job").mkdir(parents=True)
         (attempt / "files/data").write_text("result")
@@ -103,11 +105,11 @@ def test_copy_from_lost_connection_waits_for_lock_and_skips_started_job(tmp_path
 
 
 def test_cleanup_keeps_files_in_use_and_uploads_in_progress(tmp_path: Path) -> None:
-    cache, keeping = JobFileCache(tmp_path / "inputs", "hpc", 10**9), RetentionPolicy(older_than_s=0)
+    cache, policy = JobFileCache(tmp_path / "inputs", "hpc", 10**9), RetentionPolicy(older_than_s=0)
     for name in ("held", "unused"):
-        bring(cache, tmp_path / name, name.encode())
+        provide_file(cache, tmp_path / name, name.encode())
     cache.remove(tmp_path / "unused")
     cache.write(tmp_path / "held/files", "0" * 64, 0, b"arriving")
-    cleaning = SiteCleaner(SiteLayout("there", tmp_path), lambda _: {})
-    cleaning.remove(select_removals(cleaning.scan(keeping), keeping, 0))
+    cleaner = SiteCleaner(SiteLayout("there", tmp_path), lambda _: {})
+    cleaner.remove(select_removals(cleaner.scan(policy), policy, 0))
     assert sorted(path.read_text() for path in tmp_path.glob("inputs/*")) == ["arriving", "held"]

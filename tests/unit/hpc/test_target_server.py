@@ -11,7 +11,7 @@ from warrener.core.ids import AttemptRef, RunId
 from warrener.targets.base import JobHandle
 from warrener_plugins.hpc.remote import target_server
 
-NOBODY: Any = None
+UNUSED: Any = None
 
 
 async def test_pagination_skips_no_job_while_others_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -22,7 +22,7 @@ async def test_pagination_skips_no_job_while_others_are_deleted(monkeypatch: pyt
         return list(jobs.values())
 
     target: Any = SimpleNamespace(list_jobs=list_jobs)
-    served, after, reported = target_server._TargetHandler(target, NOBODY, NOBODY), "", []
+    served, after, reported = target_server._TargetHandler(target, UNUSED, UNUSED), "", []
     while page := await served.list_jobs(after):
         [(ref, _)] = page
         after = ref.file_name

@@ -30,7 +30,7 @@ def directory(tmp_path: Path) -> Path:
     return inner
 
 
-def translated(directory: Path, text: str, **others: str) -> DagImportResult:
+def import_text(directory: Path, text: str, **others: str) -> DagImportResult:
     """Import a DAG. Keyword arguments are other files in its directory, with `_` in place of the dot in their names."""
     (directory / "x.dag").write_text(text)
     for name, content in others.items():
@@ -39,12 +39,12 @@ def translated(directory: Path, text: str, **others: str) -> DagImportResult:
 
 
 def task(directory: Path, text: str, name: str = "A", **others: str) -> dict[str, Any]:
-    return dict(translated(directory, text, **others).definition["tasks"][name])
+    return dict(import_text(directory, text, **others).definition["tasks"][name])
 
 
 def problems(directory: Path, text: str, **others: str) -> list[str]:
     with pytest.raises(InvalidWorkflowError) as caught:
-        translated(directory, text, **others)
+        import_text(directory, text, **others)
     return list(caught.value.problems)
 
 
@@ -57,7 +57,7 @@ def list_remarks(dag: DagImportResult) -> list[str]:
 
 def test_splice_is_inlined_between_its_parents_and_children(directory: Path) -> None:
     inner = "JOB B a.sub\nJOB C a.sub\nJOB D a.sub\nPARENT B CHILD C"
-    dag = translated(
+    dag = import_text(
         directory, "JOB A a.sub\nSPLICE S s.dag\nJOB Z a.sub\nPARENT A CHILD S\nPARENT S CHILD Z", s_dag=inner
     )
     needs = {name: one.get("needs", []) for name, one in dag.definition["tasks"].items()}
@@ -65,7 +65,7 @@ def test_splice_is_inlined_between_its_parents_and_children(directory: Path) -> 
 
 
 def test_invalid_node_name_is_replaced_and_kept_in_description(directory: Path) -> None:
-    tasks = translated(directory, "JOB a.b a.sub\nJOB a-b a.sub\nPARENT a.b CHILD a-b").definition["tasks"]
+    tasks = import_text(directory, "JOB a.b a.sub\nJOB a-b a.sub\nPARENT a.b CHILD a-b").definition["tasks"]
     assert tasks["a-b-2"]["description"] == "a.b"
     assert tasks["a-b"]["needs"] == ["a-b-2"]
 
@@ -73,7 +73,7 @@ def test_invalid_node_name_is_replaced_and_kept_in_description(directory: Path) 
 def test_many_to_many_dependency_goes_through_join_task(directory: Path) -> None:
     parents, children = ([f"{side}{n}" for n in range(101)] for side in "pc")
     jobs = "\n".join(f"JOB {name} a.sub" for name in parents + children)
-    dag = translated(directory, f"{jobs}\nPARENT {' '.join(parents)} CHILD {' '.join(children)}")
+    dag = import_text(directory, f"{jobs}\nPARENT {' '.join(parents)} CHILD {' '.join(children)}")
     assert dag.counts["nodes"] == 202
     joint = dag.definition["tasks"]["c7"]["needs"]
     assert len(joint) == 1
@@ -82,20 +82,20 @@ def test_many_to_many_dependency_goes_through_join_task(directory: Path) -> None
 
 def test_last_retry_command_for_node_wins(directory: Path) -> None:
     text = "JOB A a.sub\nJOB B a.sub\nFINAL F a.sub\nRETRY A 1\nRETRY ALL_NODES 2\nRETRY B 3\nRETRY B 0\n"
-    tasks = translated(directory, text).definition["tasks"]
+    tasks = import_text(directory, text).definition["tasks"]
     assert [tasks[name].get("retry") for name in "ABF"] == [2, None, None]
 
 
 def test_weak_parent_may_fail(directory: Path) -> None:
-    dag = translated(directory, "JOB A a.sub\nJOB B a.sub\nWEAK PARENT A CHILD B")
+    dag = import_text(directory, "JOB A a.sub\nJOB B a.sub\nWEAK PARENT A CHILD B")
     assert dag.definition["tasks"]["B"]["needs"] == [{"task": "A", "on": "done"}]
-    strong = translated(directory, "JOB A a.sub\nJOB B a.sub\nPARENT A CHILD B\nWEAK PARENT A CHILD B")
+    strong = import_text(directory, "JOB A a.sub\nJOB B a.sub\nPARENT A CHILD B\nWEAK PARENT A CHILD B")
     assert strong.definition["tasks"]["B"]["needs"] == ["A"]
 
 
 def test_post_script_cannot_mask_failure_of_untranslated_job(directory: Path) -> None:
     text = "JOB A gone.sub\nJOB B b.sub\nJOB C c.sub\nSCRIPT POST ALL_NODES /bin/true\n"
-    tasks = translated(directory, text, b_sub="universe = vm\nqueue", c_sub="queue").definition["tasks"]
+    tasks = import_text(directory, text, b_sub="universe = vm\nqueue", c_sub="queue").definition["tasks"]
     assert ["sets_result" in tasks[name]["job"]["after"] for name in "ABC"] == [False, False, True]
 
 
@@ -121,14 +121,14 @@ def test_post_script_sets_result_and_receives_job_exit_code(directory: Path) -> 
 
 
 def test_missing_sub_dag_file_is_reported(directory: Path) -> None:
-    dag = translated(directory, "SUBDAG EXTERNAL A later.dag")
+    dag = import_text(directory, "SUBDAG EXTERNAL A later.dag")
     (remark,) = list_remarks(dag)
     assert "there is no file 'later.dag'; if a PRE script creates it, import the DAG after the script has run" in remark
 
 
 def test_unsupported_options_of_sub_dag_node_are_reported_per_line(directory: Path) -> None:
     text = "SUBDAG EXTERNAL A s.dag\nRETRY A 1 UNLESS-EXIT 2\nPRIORITY A 5\nABORT-DAG-ON A 0\nSCRIPT PRE A x $SUCCESS"
-    found = list_remarks(translated(directory, text, s_dag="JOB B a.sub"))
+    found = list_remarks(import_text(directory, text, s_dag="JOB B a.sub"))
     assert [line.split(": ")[1] for line in found] == ["partial", "partial", "unsupported", "partial"]
 
 
@@ -145,7 +145,7 @@ def test_done_node_has_no_dependencies(directory: Path) -> None:
 
 
 def test_commands_that_configure_dagman_are_omitted_with_note(directory: Path) -> None:
-    dag = translated(directory, "JOB A a.sub\nCONFIG x.cfg\nDOT x.dot UPDATE\nSERVICE S a.sub\nRETRY S 2")
+    dag = import_text(directory, "JOB A a.sub\nCONFIG x.cfg\nDOT x.dot UPDATE\nSERVICE S a.sub\nRETRY S 2")
     assert [line.split(": ")[:2] for line in list_remarks(dag)] == [
         ["x.dag:2", "ignored"], ["x.dag:3", "ignored"], ["x.dag:4", "unsupported"], ["x.dag:5", "ignored"],
     ]  # fmt: skip
@@ -180,7 +180,7 @@ def test_job_receives_arguments_verbatim(directory: Path, written: str, args: li
     sub = sub.replace("$(all)", written) if quoted else sub
     (directory / "print.sh").write_text('#!/bin/sh\nfor word; do echo "$word"; done\n')
     (directory / "print.sh").chmod(0o700)
-    dag = translated(directory, "JOB A b.sub", b_sub=sub.replace("/usr/bin/printf", "print.sh"))
+    dag = import_text(directory, "JOB A b.sub", b_sub=sub.replace("/usr/bin/printf", "print.sh"))
     assert run(directory, dag.definition["tasks"]["A"]["job"]).split("\n")[:-1] == args
     WorkflowDefinition.parse(dag.definition)
 
@@ -226,7 +226,7 @@ def test_resource_requests_are_translated(directory: Path) -> None:
 )
 def test_unsupported_submit_command_is_reported_with_line_number(directory: Path, line: str, remark: str) -> None:
     end = "\nendif" if line.startswith("if") else ""
-    dag = translated(directory, "JOB A b.sub", b_sub=f"{line}{end}\nexecutable = x\nqueue")
+    dag = import_text(directory, "JOB A b.sub", b_sub=f"{line}{end}\nexecutable = x\nqueue")
     assert list_remarks(dag)[0].startswith(remark)
 
 
@@ -252,21 +252,21 @@ def test_submit_conditionals_can_use_node_variables(directory: Path, variables: 
         endif
         c = later
         queue"""
-    dag = translated(directory, f"JOB A b.sub\nJOB B b.sub\nVARS A {variables}", b_sub=sub)
+    dag = import_text(directory, f"JOB A b.sub\nJOB B b.sub\nVARS A {variables}", b_sub=sub)
     assert f"echo {args}\n" in dag.definition["tasks"]["A"]["job"]["shell"]
     assert "echo nothing later\n" in dag.definition["tasks"]["B"]["job"]["shell"]
     assert list_remarks(dag) == []
 
 
 def test_queue_count_above_one_is_reported_as_unsupported(directory: Path) -> None:
-    assert list_remarks(translated(directory, "JOB A b.sub", b_sub="executable = x\nqueue 2")) == [
+    assert list_remarks(import_text(directory, "JOB A b.sub", b_sub="executable = x\nqueue 2")) == [
         "b.sub:2: unsupported: queue 2: 'queue 2' runs only one job; declare a node for each of the other jobs"
     ]
 
 
 def test_inline_submit_description_can_be_shared_by_nodes(directory: Path) -> None:
     text = "SUBMIT-DESCRIPTION say {\nexecutable = /bin/echo\narguments = $(JOB)\n}\nJOB A say\nJOB B say\n"
-    tasks = translated(directory, text).definition["tasks"]
+    tasks = import_text(directory, text).definition["tasks"]
     assert ["exec /bin/echo A\n" in tasks["A"]["job"]["shell"], "echo B\n" in tasks["B"]["job"]["shell"]] == [
         True,
         True,
@@ -409,7 +409,7 @@ def test_self_referencing_macro_gets_its_previous_value(
 
 def test_shared_description_gets_previous_macro_value_of_each_node(directory: Path) -> None:
     dag = 'JOB A b.sub\nJOB B b.sub\nVARS ALL_NODES executable="/bin/$(JOB)" arguments="$(JOB)"'
-    tasks = translated(directory, dag, b_sub="arguments = $(arguments).txt\nqueue").definition["tasks"]
+    tasks = import_text(directory, dag, b_sub="arguments = $(arguments).txt\nqueue").definition["tasks"]
     assert [one["job"]["shell"].splitlines()[-1] for one in tasks.values()] == [
         "exec /bin/A A.txt",
         "exec /bin/B B.txt",
@@ -423,13 +423,13 @@ def test_macro_that_doubles_itself_is_rejected(directory: Path) -> None:
 
 def test_command_can_refer_to_node_inside_splice(directory: Path) -> None:
     dag = 'SPLICE S s.dag\nSPLICE T s.dag\nVARS S+B word="outer"\nRETRY S+B 2'
-    tasks = translated(directory, dag, s_dag='JOB B a.sub\nVARS ALL_NODES word="inner"').definition["tasks"]
+    tasks = import_text(directory, dag, s_dag='JOB B a.sub\nVARS ALL_NODES word="inner"').definition["tasks"]
     found = {name: (one["job"]["shell"].split()[-1], one.get("retry")) for name, one in tasks.items()}
     assert found == {"S-B": ("outer", 2), "T-B": ("inner", None)}
 
 
 def test_final_node_without_other_nodes_becomes_ordinary_task(directory: Path) -> None:
-    definition = translated(directory, 'FINAL F a.sub\nVARS F word="$(DAG_STATUS)"').definition
+    definition = import_text(directory, 'FINAL F a.sub\nVARS F word="$(DAG_STATUS)"').definition
     assert WorkflowDefinition.parse(definition).finally_count is None
     assert definition["tasks"]["F"]["job"]["env"]["DAG_STATUS"] == "0"
 

@@ -38,7 +38,7 @@ def action(name: str = "a", body: str = SHELL, ok: str = "end", error: str = "ki
     return f'<action name="{name}"{text}>\n{body}\n<ok to="{ok}"/><error to="{error}"/></action>\n'
 
 
-def translated(directory: Path, *nodes: str, start: str = "a", properties: str = "", top: str = "") -> ImportResult:
+def import_nodes(directory: Path, *nodes: str, start: str = "a", properties: str = "", top: str = "") -> ImportResult:
     """Import a workflow that consists of these nodes, a kill node and an end node."""
     text = f'<workflow-app xmlns="uri:oozie:workflow:1.0" name="My App">{top}<start to="{start}"/>\n'
     (directory / "workflow.xml").write_text(f"{text}{''.join(nodes)}{END}</workflow-app>")
@@ -49,7 +49,7 @@ def translated(directory: Path, *nodes: str, start: str = "a", properties: str =
 
 def problems(directory: Path, *nodes: str, start: str = "a") -> list[str]:
     with pytest.raises(InvalidWorkflowError) as caught:
-        translated(directory, *nodes, start=start)
+        import_nodes(directory, *nodes, start=start)
     return list(caught.value.problems)
 
 
@@ -58,7 +58,7 @@ def list_remarks(found: ImportResult) -> list[str]:
 
 
 def job(directory: Path, body: str, **more: str) -> dict[str, Any]:
-    found = translated(directory, action(body=body), **more)
+    found = import_nodes(directory, action(body=body), **more)
     WorkflowDefinition.parse(found.definition)
     return dict(found.definition["tasks"]["a"]["job"])
 
@@ -69,7 +69,7 @@ def job(directory: Path, body: str, **more: str) -> dict[str, Any]:
 def test_end_node_inside_fork_ends_run_and_is_reported(directory: Path) -> None:
     fork = '<fork name="f"><path start="a"/><path start="b"/></fork><join name="j" to="c"/>'
     nodes = fork, action("a", ok="j", error="end"), action("b", ok="j"), action("c")
-    found = translated(directory, *nodes, start="f")
+    found = import_nodes(directory, *nodes, start="f")
     assert "partial" in list_remarks(found)[0]
     assert "other running tasks are cancelled, and the run succeeds" in list_remarks(found)[0]
     harness = SchedulerHarness()
@@ -80,7 +80,7 @@ def test_end_node_inside_fork_ends_run_and_is_reported(directory: Path) -> None:
 
 def test_kill_node_aborts_parallel_branches(directory: Path) -> None:
     fork = '<fork name="f"><path start="a"/><path start="b"/></fork><join name="j" to="end"/>'
-    found = translated(directory, fork, action("a", ok="j"), action("b", ok="j"), start="f")
+    found = import_nodes(directory, fork, action("a", ok="j"), action("b", ok="j"), start="f")
     assert found.definition["tasks"]["kill"]["abort_on"] == {"exit": 1, "as": "failed"}
     harness = SchedulerHarness()
     assert harness.get_run(run_imported(harness, found.definition, frozenset("a"))).state == RunState.FAILED
@@ -109,7 +109,7 @@ def test_workflow_that_oozie_rejects_is_rejected(directory: Path, nodes: str, de
 
 
 def test_error_transition_to_end_allows_failure(directory: Path) -> None:
-    assert translated(directory, action(error="end")).definition["tasks"]["a"]["allow_failure"] is True
+    assert import_nodes(directory, action(error="end")).definition["tasks"]["a"]["allow_failure"] is True
 
 
 # ── Actions ──
@@ -194,7 +194,7 @@ def test_property_value_cannot_inject_remote_shell_command(directory: Path, elem
 
 
 def test_unsupported_action_fails_with_reason(directory: Path) -> None:
-    found = translated(directory, action(body="<git><git-uri>x</git-uri></git>"))
+    found = import_nodes(directory, action(body="<git><git-uri>x</git-uri></git>"))
     assert list_remarks(found) == ["workflow.xml:3: unsupported: <git>: the action type 'git' is not supported"]
     script = found.definition["tasks"]["a"]["job"]["shell"]
     done = subprocess.run(["/bin/sh", "-c", script], check=False, capture_output=True, text=True)
@@ -203,7 +203,7 @@ def test_unsupported_action_fails_with_reason(directory: Path) -> None:
 
 def test_unsupported_action_elements_are_reported(directory: Path) -> None:
     more = "<job-xml>x.xml</job-xml>\n<file>/lib/x.jar#y.jar</file>\n<name-node>n</name-node>\n"
-    found = translated(directory, action(body=f"<shell><exec>true</exec>\n{more}</shell>", cred="c"))
+    found = import_nodes(directory, action(body=f"<shell><exec>true</exec>\n{more}</shell>", cred="c"))
     assert [description.partition(": ")[2].partition(":")[0] for description in list_remarks(found)] == [
         "unsupported",
         "unsupported",
@@ -214,7 +214,7 @@ def test_unsupported_action_elements_are_reported(directory: Path) -> None:
 
 def test_retry_intervals_are_in_minutes(directory: Path) -> None:
     def retry(**text: str) -> Any:
-        return translated(directory, action(**text)).definition["tasks"]["a"].get("retry")
+        return import_nodes(directory, action(**text)).definition["tasks"]["a"].get("retry")
 
     assert retry(retry_max="2") == {"count": 2, "delay": "10m", "backoff": 1}
     assert retry(retry_max="3", retry_interval="30", retry_policy="exponential") == {
@@ -227,7 +227,7 @@ def test_captured_output_reaches_decision_that_uses_it(directory: Path) -> None:
     body = "<shell><exec>echo</exec><argument>size = 7</argument><capture-output/></shell>"
     case = """<case to="b">${wf:actionData("a")["size"] gt 5}</case>"""
     choice = f'<decision name="d"><switch>{case}<default to="end"/></switch></decision>'
-    found = translated(directory, action(body=body, ok="d"), choice, action("b"))
+    found = import_nodes(directory, action(body=body, ok="d"), choice, action("b"))
     WorkflowDefinition.parse(found.definition)
     assert found.definition["tasks"]["d"]["switch"]["cases"] == {
         "(((tasks['a'].output['size'] | default('')) | float) > 5)": "b"
@@ -240,7 +240,7 @@ def test_captured_output_reaches_decision_that_uses_it(directory: Path) -> None:
 def test_reference_to_output_that_may_be_missing_is_reported(directory: Path) -> None:
     body = "<shell><exec>echo</exec><capture-output/></shell>"
     requests = "<shell><exec>echo</exec><argument>${wf:actionData('a')['x']}</argument></shell>"
-    found = translated(directory, action(body=body, ok="b", error="b"), action("b", body=requests))
+    found = import_nodes(directory, action(body=body, ok="b", error="b"), action("b", body=requests))
     assert "unsupported: <shell>: 'a' is not guaranteed to have succeeded before this node" in list_remarks(found)[0]
 
 
@@ -250,7 +250,7 @@ def test_reference_to_output_that_may_be_missing_is_reported(directory: Path) ->
 def test_properties_become_parameters(directory: Path) -> None:
     properties = "# mine\nnameNode = hdfs://n:8020\nout: ${nameNode}/\\\n   out\nunused=1\noozie.suspend.on.nodes=a\n"
     body = "<shell><exec>echo</exec><argument>${out}/${wf:user()}/${day}</argument></shell>"
-    found = translated(directory, action(body=body), properties=properties)
+    found = import_nodes(directory, action(body=body), properties=properties)
     params = {name: param.get("default") for name, param in found.definition["params"].items()}
     assert params == {"folder": str(directory), "out": "hdfs://n:8020/out", "day": None}
     assert found.definition["tasks"]["a"]["job"]["argv"][-1] == "{{ params.out }}/{{ run.owner }}/{{ params.day }}"
@@ -273,19 +273,20 @@ def test_sub_workflow_receives_its_properties(directory: Path) -> None:
     inner(directory, "<shell><exec>${one}</exec><argument>${two}</argument></shell>")
     one = "<property><name>one</name><value>1${x}</value></property>"
     given = f"<propagate-configuration/><configuration>{one}</configuration>"
-    found = translated(directory, action(body=SUB % given))
+    found = import_nodes(directory, action(body=SUB % given))
     task = found.definition["tasks"]["a"]
     params = {"folder": "{{ params.folder }}", "one": "1{{ params.x }}", "two": "{{ params.two }}"}
     assert (task["workflow"], task["params"]) == ("inner", params)
     assert 'cd "$1"/inner' in found.definition["workflows"]["inner"]["tasks"]["a"]["job"]["argv"][2]
     WorkflowDefinition.parse(found.definition)
     assert (
-        "requires the property 'one', which is not set" in list_remarks(translated(directory, action(body=SUB % "")))[0]
+        "requires the property 'one', which is not set"
+        in list_remarks(import_nodes(directory, action(body=SUB % "")))[0]
     )
 
 
 def test_missing_sub_workflow_is_reported(directory: Path) -> None:
-    (description,) = list_remarks(translated(directory, action(body=SUB % "")))
+    (description,) = list_remarks(import_nodes(directory, action(body=SUB % "")))
     assert "there is no workflow '${nameNode}/apps/inner' in the import directory" in description
 
 
@@ -319,7 +320,7 @@ def test_app_path_cannot_leave_directory(directory: Path) -> None:
     body = "<sub-workflow><app-path>../inner</app-path></sub-workflow>"
     assert (
         "there is no workflow '../inner' in the import directory"
-        in list_remarks(translated(directory, action(body=body)))[0]
+        in list_remarks(import_nodes(directory, action(body=body)))[0]
     )
 
 
@@ -337,7 +338,7 @@ def test_import_time_is_linear_in_node_count(directory: Path) -> None:
         again = "".join(f'<path start="b{n}"/>' for n in range(size))
         more = "".join(action(f"b{n}", ok="k") for n in range(size))
         text = f'<fork name="f">{paths}</fork>{nodes}<join name="j" to="g"/><fork name="g">{again}</fork>{more}'
-        translated(directory, text + '<join name="k" to="end"/>', start="f")
+        import_nodes(directory, text + '<join name="k" to="end"/>', start="f")
 
     assert not is_superlinear(wide, 100, 400)
 
@@ -349,7 +350,7 @@ def test_import_time_is_linear_in_node_count(directory: Path) -> None:
 )  # fmt: skip
 def test_sla_should_end_becomes_deadline(directory: Path, end: str, deadline: str | None) -> None:
     sla = f'\n<s:info xmlns:s="uri:oozie:sla:0.2"><s:should-end>{end}</s:should-end></s:info>\n'
-    found = translated(directory, action(body=SHELL + sla), top=sla, properties="n=365")
+    found = import_nodes(directory, action(body=SHELL + sla), top=sla, properties="n=365")
     WorkflowDefinition.parse(found.definition)
     assert found.definition["tasks"]["a"].get("deadline") == deadline
     assert found.definition.get("defaults", {}).get("deadline") == deadline
@@ -358,7 +359,7 @@ def test_sla_should_end_becomes_deadline(directory: Path, end: str, deadline: st
 
 def test_suspend_on_decision_needs_approval_and_on_end_node_is_reported(directory: Path) -> None:
     choice = '<decision name="d"><switch><case to="a">true</case><default to="end"/></switch></decision>\n'
-    found = translated(directory, choice, action(), start="d", properties="oozie.suspend.on.nodes=d,end")
+    found = import_nodes(directory, choice, action(), start="d", properties="oozie.suspend.on.nodes=d,end")
     WorkflowDefinition.parse(found.definition)
     assert found.definition["tasks"]["d"]["approve"] is True
     assert "this end does not become a task, so it cannot wait" in list_remarks(found)[0]

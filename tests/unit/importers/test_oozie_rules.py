@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-class Writer:
+class WorkflowGenerator:
     """Generates a random workflow from its last node to its first, so that each node can refer to its successors."""
 
     def __init__(self, draw: st.DrawFn) -> None:
@@ -79,7 +79,7 @@ class Writer:
 @st.composite
 def workflows(draw: st.DrawFn) -> tuple[str, frozenset[str]]:
     """Generate a workflow and the set of its actions that fail."""
-    writer = Writer(draw)
+    writer = WorkflowGenerator(draw)
     xml = writer.workflow()
     return xml, frozenset(draw(st.sets(st.sampled_from(writer.actions), max_size=4))) if writer.actions else frozenset()
 

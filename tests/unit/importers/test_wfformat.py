@@ -36,7 +36,7 @@ def read(value: Any) -> RecordedExecution:
     return parse_execution(json.dumps(value), "wf.json")
 
 
-def refusal(value: Any) -> str:
+def get_parse_error(value: Any) -> str:
     with pytest.raises(InvalidWorkflowError) as caught:
         parse_execution(value if isinstance(value, str) else json.dumps(value), "wf.json")
     return str(caught.value)
@@ -111,44 +111,44 @@ def test_workflow_name_is_made_valid(text: str, name: str) -> None:
 
 
 def test_invalid_json_is_reported_with_position() -> None:
-    assert refusal("{\n  nonsense") == (
+    assert get_parse_error("{\n  nonsense") == (
         "wf.json: invalid JSON: line 2, column 3: Expecting property name enclosed in double quotes"
     )
 
 
 @pytest.mark.parametrize("text", ["[" * 100_000, '{"a": ' + "9" * 10_000 + "}"])
 def test_pathological_json_is_rejected(text: str) -> None:
-    assert refusal(text).startswith("wf.json: cannot parse the JSON")
+    assert get_parse_error(text).startswith("wf.json: cannot parse the JSON")
 
 
 @pytest.mark.parametrize("value", [[], 3, None])
 def test_json_that_is_not_mapping_is_rejected(value: Any) -> None:
-    assert "not a WfFormat document: expected a mapping" in refusal(value)
+    assert "not a WfFormat document: expected a mapping" in get_parse_error(value)
 
 
 def test_document_without_schema_version_is_rejected() -> None:
-    assert refusal({"name": "x"}) == "wf.json: not a WfFormat document: schemaVersion is missing"
+    assert get_parse_error({"name": "x"}) == "wf.json: not a WfFormat document: schemaVersion is missing"
 
 
 @pytest.mark.parametrize("version", ["1.3", 1.5, None, "2.0"])
 def test_unsupported_schema_version_is_reported(version: Any) -> None:
-    assert f"WfFormat {version} is not supported, only 1.5" in refusal(document(("a", []), version=version))
+    assert f"WfFormat {version} is not supported, only 1.5" in get_parse_error(document(("a", []), version=version))
 
 
 def test_missing_field_is_reported() -> None:
-    assert refusal({"schemaVersion": "1.5"}) == "wf.json: the field 'workflow' is missing"
+    assert get_parse_error({"schemaVersion": "1.5"}) == "wf.json: the field 'workflow' is missing"
     value = document(("a", []))
     del value["workflow"]["specification"]["tasks"][0]["id"]
-    assert refusal(value) == "wf.json: workflow.specification.tasks[0]: the field 'id' is missing"
+    assert get_parse_error(value) == "wf.json: workflow.specification.tasks[0]: the field 'id' is missing"
 
 
 def test_workflow_without_tasks_is_rejected() -> None:
-    assert refusal(document()) == "wf.json: workflow.specification.tasks: must not be empty"
+    assert get_parse_error(document()) == "wf.json: workflow.specification.tasks: must not be empty"
 
 
 def test_unknown_parent_is_reported() -> None:
     value = document(("first", []), ("b", ["firts"]))
-    assert refusal(value) == (
+    assert get_parse_error(value) == (
         "wf.json: workflow.specification.tasks.b.parents: there is no task 'firts'; did you mean 'first'?"
     )
 
@@ -156,11 +156,11 @@ def test_unknown_parent_is_reported() -> None:
 def test_unknown_child_is_reported() -> None:
     value = document(("a", []))
     value["workflow"]["specification"]["tasks"][0]["children"] = ["zzz"]
-    assert refusal(value) == "wf.json: workflow.specification.tasks.a.children: there is no task 'zzz'"
+    assert get_parse_error(value) == "wf.json: workflow.specification.tasks.a.children: there is no task 'zzz'"
 
 
 def test_duplicate_task_id_is_rejected() -> None:
-    assert "2 tasks have the id 'a'" in refusal(document(("a", []), ("a", [])))
+    assert "2 tasks have the id 'a'" in get_parse_error(document(("a", []), ("a", [])))
 
 
 @pytest.mark.parametrize(
@@ -171,32 +171,32 @@ def test_duplicate_task_id_is_rejected() -> None:
     ],
 )
 def test_dependency_cycle_is_reported(tasks: list[tuple[str, list[str]]], cycle: str) -> None:
-    assert refusal(document(*tasks)) == f"wf.json: dependency cycle: {cycle}"
+    assert get_parse_error(document(*tasks)) == f"wf.json: dependency cycle: {cycle}"
 
 
 def test_long_cycle_is_truncated_in_error() -> None:
     tasks = [(f"t{n:03}", [f"t{(n + 1) % 300:03}"]) for n in range(300)]
-    assert refusal(document(*tasks)).count("→") == 20
+    assert get_parse_error(document(*tasks)).count("→") == 20
 
 
 def test_document_without_execution_is_rejected() -> None:
     value = document(("a", []))
     del value["workflow"]["execution"]
-    assert "no task run times are recorded" in refusal(value)
+    assert "no task run times are recorded" in get_parse_error(value)
 
 
 def test_missing_run_time_is_reported() -> None:
     value = document(("a", []), ("b", []), seconds={"a": 1, "b": None})
-    assert refusal(value) == "wf.json: workflow.execution.tasks: the task 'b' has no runtimeInSeconds"
+    assert get_parse_error(value) == "wf.json: workflow.execution.tasks: the task 'b' has no runtimeInSeconds"
 
 
 @pytest.mark.parametrize("seconds", [-1, "3", float("nan"), float("inf"), True])
 def test_invalid_run_time_is_rejected(seconds: Any) -> None:
-    assert "wf.json: workflow.execution.tasks[0].runtimeInSeconds: " in refusal(
+    assert "wf.json: workflow.execution.tasks[0].runtimeInSeconds: " in get_parse_error(
         document(("a", []), seconds={"a": seconds})
     )
 
 
 def test_all_problems_are_reported_together() -> None:
     value = document(("a", ["x"]), ("b", ["y"]), seconds={"a": 1})
-    assert len(refusal(value).splitlines()) == 3
+    assert len(get_parse_error(value).splitlines()) == 3

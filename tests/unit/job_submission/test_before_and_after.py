@@ -12,7 +12,7 @@ from warrener_services.job_submission.outcome import DecidingStep, select_decidi
 LATE = "`after` ran longer than its timeout of 300 s and was stopped"
 
 
-def decided(*parts, always=False, sets_result=False):
+def evaluate_steps(*parts, always=False, sets_result=False):
     """Return the result of a job whose steps ended as given. Each step has an exit code or an error message."""
     after = {"argv": ["c"], "always": always, "sets_result": sets_result}
     spec = JobSpec.model_validate({"argv": ["b"], "before": {"argv": ["a"], "skip_exit": 5}, "after": after})
@@ -56,7 +56,7 @@ def decided(*parts, always=False, sets_result=False):
     ],
 )
 def test_one_step_determines_result_and_summary_lists_all_exits(parts, how, result):
-    assert decided(*parts, **how) == result
+    assert evaluate_steps(*parts, **how) == result
 
 
 @pytest.mark.parametrize(

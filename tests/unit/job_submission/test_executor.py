@@ -14,7 +14,7 @@ from warrener.targets.base import NEVER_STARTED, JobActive, JobHandle, JobLost
 from warrener_services.job_submission import executor
 
 
-class Queue:
+class QueueingTarget:
     """A target that accepts jobs once `takes` is set. The jobs then stay queued until they are killed."""
 
     def __init__(self, end: JobLost = NEVER_STARTED) -> None:
@@ -41,7 +41,7 @@ async def test_starts_are_limited_and_job_cancelled_while_waiting_is_never_submi
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(executor, "MAX_CONCURRENT_STARTS", 2)
-    queue = Queue()
+    queue = QueueingTarget()
     worker = JobExecutorHarness(tmp_path, target=queue)
     assignments = {n: worker.make_assignment(attempt=n) for n in range(1, 5)}
     tasks = {n: asyncio.create_task(worker.executor.execute(one)) for n, one in assignments.items()}
@@ -63,7 +63,7 @@ async def test_starts_are_limited_and_job_cancelled_while_waiting_is_never_submi
 
 @pytest.mark.parametrize(("end", "is_read"), [(NEVER_STARTED, False), (JobLost("its node has failed"), True)])
 async def test_output_of_cancelled_job_is_read_only_if_job_started(end: JobLost, is_read: bool, tmp_path: Path) -> None:
-    queue = Queue(end)
+    queue = QueueingTarget(end)
     worker = JobExecutorHarness(tmp_path, target=queue)
     assignment = worker.make_assignment()
     task = asyncio.create_task(worker.executor.execute(assignment))

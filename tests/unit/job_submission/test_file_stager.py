@@ -17,7 +17,9 @@ from warrener.messages.dispatches import Dispatch
 from warrener_services.job_submission.file_stager import JobFileStager
 
 DATA = b"data"
-ORDER = Dispatch(run="0123456789abcdef", n=1, attempt=1, task_name="fit", workflow="w", task_kind=TaskKind.JOB, body={})
+DISPATCH = Dispatch(
+    run="0123456789abcdef", n=1, attempt=1, task_name="fit", workflow="w", task_kind=TaskKind.JOB, body={}
+)
 
 
 def offered(name: str, **fields: Any) -> JobFile:
@@ -47,23 +49,23 @@ class HostileHost:
 @pytest.fixture
 def site(tmp_path: Path) -> SiteLayout:
     site = SiteLayout("here", tmp_path)
-    site.get_run_dir(ORDER.run).mkdir(parents=True)
+    site.get_run_dir(DISPATCH.run).mkdir(parents=True)
     return site
 
 
-async def brought_back(site: SiteLayout, host: HostileHost, names: list[str]) -> None:
-    carried = JobFileStager(host, site, SiteLayout("there", Path("/there")))  # type: ignore[arg-type]
-    await carried.stage_inputs(ORDER, [])
-    await carried.download_outputs(ORDER, names)
-    await carried.commit_outputs(ORDER, names)
+async def stage_and_download(site: SiteLayout, host: HostileHost, names: list[str]) -> None:
+    stager = JobFileStager(host, site, SiteLayout("there", Path("/there")))  # type: ignore[arg-type]
+    await stager.stage_inputs(DISPATCH, [])
+    await stager.download_outputs(DISPATCH, names)
+    await stager.commit_outputs(DISPATCH, names)
 
 
 async def test_only_declared_outputs_are_downloaded(site: SiteLayout) -> None:
     names = ("done/a", "input", str(site.root / "x"), "../x")
-    await brought_back(site, HostileHost(*map(offered, names)), ["done"])
+    await stage_and_download(site, HostileHost(*map(offered, names)), ["done"])
     internal = {site.work_dir, site.root / "replaced"}
     files = [path for path in site.root.rglob("*") if path.is_file() and internal.isdisjoint(path.parents)]
-    assert files == [site.get_run_dir(ORDER.run) / "done/a"]
+    assert files == [site.get_run_dir(DISPATCH.run) / "done/a"]
     assert files[0].stat().st_mode & 0o7777 == 0o755
 
 
@@ -84,26 +86,26 @@ async def test_malicious_outputs_fail_job_and_leave_run_directory_empty(
 ) -> None:
     monkeypatch.setattr("warrener.fs.job_files.MAX_JOB_FILES", 4)
     with pytest.raises(TaskFailedError):
-        await brought_back(site, HostileHost(*files), ["done"])
-    assert list(site.get_run_dir(ORDER.run).iterdir()) == []
+        await stage_and_download(site, HostileHost(*files), ["done"])
+    assert list(site.get_run_dir(DISPATCH.run).iterdir()) == []
 
 
 async def test_output_that_already_exists_locally_is_not_downloaded(site: SiteLayout) -> None:
-    run = site.get_run_dir(ORDER.run)
+    run = site.get_run_dir(DISPATCH.run)
     (run / "data").mkdir()
     (run / "data/same").write_bytes(DATA)
     (run / "data/other").write_bytes(b"atad")
     host = HostileHost(JobFile("data", "directory", 0o755), offered("data/same"), offered("data/other"))
-    await brought_back(site, host, ["data"])
+    await stage_and_download(site, host, ["data"])
     assert host.read == ["data/other"]
     assert {path.name: path.read_bytes() for path in (run / "data").iterdir()} == {"same": DATA, "other": DATA}
 
 
 async def test_request_for_unknown_digest_uploads_nothing(site: SiteLayout) -> None:
-    (site.get_run_dir(ORDER.run) / "x").write_bytes(DATA)
-    await JobFileStager(HostileHost(), site, SiteLayout("there", Path("/there"))).stage_inputs(ORDER, ["x"])  # type: ignore[arg-type]
+    (site.get_run_dir(DISPATCH.run) / "x").write_bytes(DATA)
+    await JobFileStager(HostileHost(), site, SiteLayout("there", Path("/there"))).stage_inputs(DISPATCH, ["x"])  # type: ignore[arg-type]
 
 
 async def test_error_names_missing_input(site: SiteLayout) -> None:
     with pytest.raises(TaskFailedError, match="the job's input words is not in the run directory"):
-        await JobFileStager(None, site).stage_inputs(ORDER, ["words"])  # type: ignore[arg-type]
+        await JobFileStager(None, site).stage_inputs(DISPATCH, ["words"])  # type: ignore[arg-type]

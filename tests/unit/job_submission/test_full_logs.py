@@ -27,7 +27,7 @@ class FakeOutputReader:
         return [self._pieces.pop(0)] if self._pieces else []
 
 
-def everything(logs: FullLogStore, ref=REF) -> list[tuple[str, str]]:
+def read_all_pages(logs: FullLogStore, ref=REF) -> list[tuple[str, str]]:
     found, start = [], 0
     while start is not None:
         page = logs.read_page(ref, start)
@@ -49,7 +49,7 @@ def test_log_is_read_in_ordered_pages_with_secrets_redacted(tmp_path):
         OutputChunk("stderr", b"end"),
     )
     logs.save(REF, record, SecretRedactor(["canary"]))
-    found = everything(logs)
+    found = read_all_pages(logs)
     assert found[:4] == [
         ("stdout", "the "),
         ("stderr", "x\ufffd"),
@@ -119,4 +119,4 @@ def test_endless_empty_chunks_stop_at_size_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(whole_logs, "MAX_LOG_BYTES", 1_000)
     logs = FullLogStore(tmp_path / "printed", lambda: MINUTE)
     logs.save(REF, Endless(), SecretRedactor([]))
-    assert len(everything(logs)) == 20
+    assert len(read_all_pages(logs)) == 20

@@ -21,7 +21,7 @@ BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}
 BUILT = {"path": "/site/envs/abc", "python": "/site/envs/abc/bin/python", "site_packages": "/x", "digest": "abc"}
 
 
-def order(**body):
+def make_dispatch(**body):
     body = {"argv": ["true"], **body}
     return Dispatch(
         run="0123456789abcdef",
@@ -35,17 +35,17 @@ def order(**body):
     )
 
 
-def assignment(of):
-    return Assignment(of, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
+def assignment(dispatch):
+    return Assignment(dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
 
 
-def job_of(tmp_path, **body):
-    of = order(**body)
-    return build_job(of, assignment(of).parse_spec(JobSpec), tmp_path, BASE, tmp_path)
+def make_job(tmp_path, **body):
+    dispatch = make_dispatch(**body)
+    return build_job(dispatch, assignment(dispatch).parse_spec(JobSpec), tmp_path, BASE, tmp_path)
 
 
 def test_job_env_has_run_task_and_attempt(tmp_path):
-    job = job_of(tmp_path, env={"A": "b"})
+    job = make_job(tmp_path, env={"A": "b"})
     assert job.env == BASE | {
         "A": "b",
         "WARRENER_RUN": "0123456789abcdef",
@@ -56,7 +56,7 @@ def test_job_env_has_run_task_and_attempt(tmp_path):
 
 
 def test_virtual_environment_comes_first_on_path(tmp_path):
-    job = job_of(tmp_path, environment=BUILT, env={"PATH": "/mine"})
+    job = make_job(tmp_path, environment=BUILT, env={"PATH": "/mine"})
     assert job.env["PATH"] == "/site/envs/abc/bin:/mine"
     assert job.env["VIRTUAL_ENV"] == "/site/envs/abc"
 
@@ -64,7 +64,7 @@ def test_virtual_environment_comes_first_on_path(tmp_path):
 def test_secrets_are_kept_separate_from_env(tmp_path):
     (tmp_path / "db").touch(0o600)
     (tmp_path / "db").write_text("canary")
-    job = job_of(tmp_path, secrets={"PASSWORD": "secret://db"}, env={"TITLE": "secret://db"})
+    job = make_job(tmp_path, secrets={"PASSWORD": "secret://db"}, env={"TITLE": "secret://db"})
     assert job.secrets == {"PASSWORD": "canary"}
     assert "PASSWORD" not in job.env
     assert job.env["TITLE"] == "secret://db"
@@ -73,7 +73,7 @@ def test_secrets_are_kept_separate_from_env(tmp_path):
 def test_secret_cannot_override_warrener_variables(tmp_path):
     (tmp_path / "db").touch(0o600)
     (tmp_path / "db").write_text("canary")
-    job = job_of(tmp_path, secrets={"WARRENER_RUN": "secret://db"})
+    job = make_job(tmp_path, secrets={"WARRENER_RUN": "secret://db"})
     assert job.env["WARRENER_RUN"] == "0123456789abcdef"
     assert job.secrets == {}
 
@@ -85,5 +85,5 @@ def test_jobs_inherit_only_allowlisted_variables_from_worker(monkeypatch):
 
 def test_invalid_job_spec_is_rejected_with_location():
     with pytest.raises(TaskFailedError, match="the job of task fit: nonsense") as failed:
-        assignment(order(nonsense=1)).parse_spec(JobSpec)
+        assignment(make_dispatch(nonsense=1)).parse_spec(JobSpec)
     assert failed.value.cause is FailureCause.REJECTED

@@ -17,7 +17,7 @@ def without_batching(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_of_jobs, "COALESCE_WINDOW_S", 0)
 
 
-class Site:
+class FakeTarget:
     """A target that implements only `poll`, and reports the job states in `states`."""
 
     def __init__(self) -> None:
@@ -42,51 +42,51 @@ def job(n: int) -> JobHandle:
     return JobHandle(AttemptRef(RunId("0123456789abcdef"), n, 1), "")
 
 
-async def waiting(watch: JobStatusPoller, *numbers: int) -> list[asyncio.Task]:
-    tasks = [asyncio.create_task(watch.wait_for_exit(job(n))) for n in numbers]
+async def waiting(poller: JobStatusPoller, *numbers: int) -> list[asyncio.Task]:
+    tasks = [asyncio.create_task(poller.wait_for_exit(job(n))) for n in numbers]
     for _ in range(5):
         await asyncio.sleep(0)
     return tasks
 
 
 async def test_one_poll_covers_all_jobs():
-    site = Site()
-    first, second, third = await waiting(JobStatusPoller(site), 1, 2, 3)
-    await site.set_states(j2=JobFinished(0, 1.0))
+    target = FakeTarget()
+    first, second, third = await waiting(JobStatusPoller(target), 1, 2, 3)
+    await target.set_states(j2=JobFinished(0, 1.0))
     assert (first.done(), second.result(), third.done()) == (False, JobFinished(0, 1.0), False)
-    assert site.polled == [{1, 2, 3}, {1, 3}]
-    await site.set_states(j1=JobFinished(1, 1.0), j3=JobFinished(3, 1.0))
+    assert target.polled == [{1, 2, 3}, {1, 3}]
+    await target.set_states(j1=JobFinished(1, 1.0), j3=JobFinished(3, 1.0))
     assert [first.result().exit_code, third.result().exit_code] == [1, 3]
 
 
 async def test_new_job_is_polled_immediately():
-    site = Site()
-    watch = JobStatusPoller(site)
-    await waiting(watch, 1)
-    await waiting(watch, 2)
-    assert site.polled[-1] == {1, 2}
+    target = FakeTarget()
+    poller = JobStatusPoller(target)
+    await waiting(poller, 1)
+    await waiting(poller, 2)
+    assert target.polled[-1] == {1, 2}
 
 
 async def test_unknown_status_does_not_end_job():
-    site = Site()
-    [task] = await waiting(JobStatusPoller(site), 1)
-    await site.set_states(j1=JobStatusUnknown("no route to the host"))
+    target = FakeTarget()
+    [task] = await waiting(JobStatusPoller(target), 1)
+    await target.set_states(j1=JobStatusUnknown("no route to the host"))
     assert not task.done()
-    await site.set_states(j1=JobFinished(0, 1.0))
+    await target.set_states(j1=JobFinished(0, 1.0))
     assert task.result() == JobFinished(0, 1.0)
 
 
 async def test_cancelling_one_waiter_does_not_affect_another():
-    site = Site()
-    watch = JobStatusPoller(site)
-    first, second = await waiting(watch, 1, 1)
+    target = FakeTarget()
+    poller = JobStatusPoller(target)
+    first, second = await waiting(poller, 1, 1)
     first.cancel()
-    await site.set_states(j1=JobFinished(0, 1.0))
+    await target.set_states(j1=JobFinished(0, 1.0))
     assert second.result() == JobFinished(0, 1.0)
 
 
 async def test_poll_exception_is_raised_to_all_waiters():
-    class Broken(Site):
+    class Broken(FakeTarget):
         async def poll(self, jobs, within_s):
             raise AttributeError("there is nobody to ask")
 
@@ -96,7 +96,7 @@ async def test_poll_exception_is_raised_to_all_waiters():
 
 
 async def test_job_that_cannot_be_polled_does_not_affect_others():
-    class Sore(Site):
+    class Sore(FakeTarget):
         async def poll(self, jobs, within_s):
             if any(job.ref.n == 1 for job in jobs):
                 raise OverflowError("it has written nonsense")

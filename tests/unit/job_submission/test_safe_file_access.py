@@ -17,7 +17,17 @@ import warrener_plugins.autoscaler.drivers
 import warrener_services.env_setup.builders
 import warrener_services.job_submission
 
-OPENING = {"open", "fdopen", "read_text", "read_bytes", "write_text", "write_bytes", "touch", "mkstemp", "copyfile"}
+OPEN_FUNCTIONS = {
+    "open",
+    "fdopen",
+    "read_text",
+    "read_bytes",
+    "write_text",
+    "write_bytes",
+    "touch",
+    "mkstemp",
+    "copyfile",
+}
 ALLOWED = {
     # These open a lock file, /proc and a newly created file.
     "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
@@ -55,24 +65,26 @@ PACKAGES = (
 MODULES = [path for package in PACKAGES for path in sorted(Path(package.__file__).parent.glob("*.py"))]
 
 
-def openings(tree: ast.AST, function: str = "") -> set[str]:
+def find_direct_opens(tree: ast.AST, function: str = "") -> set[str]:
     """Return the names of the functions in `tree` that open a file directly."""
     found = set()
     for node in ast.iter_child_nodes(tree):
         inside = node.name if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) else function
         if isinstance(node, ast.Call):
             called = node.func
-            if (isinstance(called, ast.Attribute) and called.attr in OPENING) or getattr(called, "id", "") == "open":
+            if (isinstance(called, ast.Attribute) and called.attr in OPEN_FUNCTIONS) or getattr(
+                called, "id", ""
+            ) == "open":
                 found.add(inside)
-        found |= openings(node, inside)
+        found |= find_direct_opens(node, inside)
     return found
 
 
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: path.name)
 def test_module_opens_files_only_through_safe_helpers(path):
-    assert openings(ast.parse(path.read_text())) <= ALLOWED.get(path.name, set())
+    assert find_direct_opens(ast.parse(path.read_text())) <= ALLOWED.get(path.name, set())
 
 
 def test_direct_open_call_is_detected():
-    assert openings(ast.parse("def f(path):\n    with path.open() as x:\n        pass")) == {"f"}
-    assert openings(ast.parse("x = os.open('a', 0)")) == {""}
+    assert find_direct_opens(ast.parse("def f(path):\n    with path.open() as x:\n        pass")) == {"f"}
+    assert find_direct_opens(ast.parse("x = os.open('a', 0)")) == {""}

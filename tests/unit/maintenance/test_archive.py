@@ -139,7 +139,7 @@ def test_concurrent_writers_with_same_name_do_not_corrupt_file(tmp_path: Path) -
     assert len(files(tmp_path)) == 1
 
 
-def damage(content: bytes, what: str, at: int, length: int) -> bytes:
+def damage(content: bytes, corruption: str, at: int, length: int) -> bytes:
     """Return `content` corrupted in one of the ways that disks, copy tools and people corrupt files."""
     return {
         "flip": flipped(content, at),
@@ -148,32 +148,32 @@ def damage(content: bytes, what: str, at: int, length: int) -> bytes:
         "lose": content[:at] + content[at + length :],
         "double": content[: at + length] + content[at:],
         "append": content + content[at : at + length],
-    }[what]
+    }[corruption]
 
 
-WHOLE = [
+INTACT_MEMBERS = [
     gzip.compress(f'{{"table": "tasks", "run": "{RUN}", "n": {n}, "text": "{"xyz" * n}"}}\n'.encode()) for n in range(8)
 ]
 
 
 @given(
     st.sampled_from(["flip", "cut", "zero", "lose", "double", "append"]),
-    st.integers(0, sum(map(len, WHOLE)) - 1),
+    st.integers(0, sum(map(len, INTACT_MEMBERS)) - 1),
     st.integers(1, 400),
 )
-def test_intact_members_of_corrupt_file_are_read_and_preserved(what: str, at: int, length: int) -> None:
+def test_intact_members_of_corrupt_file_are_read_and_preserved(corruption: str, at: int, length: int) -> None:
     with TemporaryDirectory() as name:
         directory = Path(name)
         path = directory / "2026-03-01.one.jsonl.gz"
-        damaged = damage(b"".join(WHOLE), what, at, length)
+        damaged = damage(b"".join(INTACT_MEMBERS), corruption, at, length)
         path.write_bytes(damaged)
-        untouched = {n for n, member in enumerate(WHOLE) if member in damaged}
+        untouched = {n for n, member in enumerate(INTACT_MEMBERS) if member in damaged}
         ArchiveWriter(directory, "one").append([row(n=100)])
         assert path.read_bytes().startswith(damaged)
         archived = ArchiveReader(directory)
         found = numbers(archived)
         assert found >= untouched | {100}
-        assert archived.damages or len(found) == len(WHOLE) + 1 or what in ("cut", "lose", "double")
+        assert archived.damages or len(found) == len(INTACT_MEMBERS) + 1 or corruption in ("cut", "lose", "double")
 
 
 def test_files_that_are_not_archives_are_reported(tmp_path: Path) -> None:

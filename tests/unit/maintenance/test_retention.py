@@ -16,12 +16,12 @@ from warrener.fs.retention import (
 DAY = 86_400.0
 AGES = st.floats(0, 100 * DAY)
 SIZES = st.integers(0, 1000)
-THERE = st.lists(st.tuples(SIZES, st.none() | AGES, st.booleans()), max_size=8).map(
+CANDIDATES = st.lists(st.tuples(SIZES, st.none() | AGES, st.booleans()), max_size=8).map(
     lambda some: [
         CleanupCandidate("run", str(n), size, age, retriable=retriable) for n, (size, age, retriable) in enumerate(some)
     ]
 )
-KEEPING = st.builds(
+POLICIES = st.builds(
     RetentionPolicy,
     older_than_s=st.none() | AGES,
     max_bytes=st.none() | SIZES,
@@ -30,43 +30,43 @@ KEEPING = st.builds(
 )
 
 
-@given(THERE, KEEPING, SIZES)
+@given(CANDIDATES, POLICIES, SIZES)
 def test_only_unused_candidates_are_removed_and_only_as_policy_requires(
-    there: list[CleanupCandidate], keeping: RetentionPolicy, free_bytes: int
+    candidates: list[CleanupCandidate], policy: RetentionPolicy, free_bytes: int
 ) -> None:
-    active = select_removals(there, keeping, free_bytes)
-    gone = [one.candidate for one in active]
-    taken = sum(one.size_bytes for one in there)
+    removals = select_removals(candidates, policy, free_bytes)
+    gone = [one.candidate for one in removals]
+    taken = sum(one.size_bytes for one in candidates)
     assert len({one.name for one in gone}) == len(gone)
-    for one in active:
+    for one in removals:
         found, age_s = one.candidate, one.candidate.idle_s
         assert age_s is not None
         if one.reason == "age":
-            assert keeping.older_than_s is not None
-            assert age_s >= keeping.older_than_s
+            assert policy.older_than_s is not None
+            assert age_s >= policy.older_than_s
         else:
-            assert age_s >= keeping.min_age_s
+            assert age_s >= policy.min_age_s
             assert not found.retriable or age_s >= RETRIABLE_RETENTION_S
         if one.reason == "size":
-            assert taken > (keeping.max_bytes or 0)
+            assert taken > (policy.max_bytes or 0)
         if one.reason == "free space":
-            assert free_bytes < (keeping.free_bytes or 0)
+            assert free_bytes < (policy.free_bytes or 0)
         taken -= found.size_bytes
         free_bytes += found.size_bytes
 
-    stored = [one for one in there if one not in gone and one.idle_s is not None]
-    assert not any(keeping.older_than_s is not None and (one.idle_s or 0) >= keeping.older_than_s for one in stored)
-    at_hand = [one for one in stored if not one.retriable and (one.idle_s or 0) >= keeping.min_age_s]
-    if at_hand:
-        assert keeping.max_bytes is None or taken <= keeping.max_bytes
-        assert keeping.free_bytes is None or free_bytes >= keeping.free_bytes
+    stored = [one for one in candidates if one not in gone and one.idle_s is not None]
+    assert not any(policy.older_than_s is not None and (one.idle_s or 0) >= policy.older_than_s for one in stored)
+    removable = [one for one in stored if not one.retriable and (one.idle_s or 0) >= policy.min_age_s]
+    if removable:
+        assert policy.max_bytes is None or taken <= policy.max_bytes
+        assert policy.free_bytes is None or free_bytes >= policy.free_bytes
 
 
 def test_default_policy_removes_month_old_runs_only_if_disk_is_low() -> None:
     old, young = (CleanupCandidate("run", name, 10**9, days * DAY) for name, days in (("old", 31), ("young", 29)))
-    keeping = get_default_retention(None, disk_bytes=50 * 10**9)
-    assert select_removals([old, young], keeping, free_bytes=6 * 10**9) == []
-    assert [one.candidate for one in select_removals([old, young], keeping, free_bytes=10**9)] == [old]
+    policy = get_default_retention(None, disk_bytes=50 * 10**9)
+    assert select_removals([old, young], policy, free_bytes=6 * 10**9) == []
+    assert [one.candidate for one in select_removals([old, young], policy, free_bytes=10**9)] == [old]
     assert [
         one.candidate for one in select_removals([old, young], get_default_retention(30 * DAY, 50 * 10**9), 40 * 10**9)
     ] == [old]

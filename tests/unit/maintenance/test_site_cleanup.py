@@ -23,12 +23,12 @@ from warrener.targets.processes import get_boot_id
 from warrener.targets.runner import read_start_time
 
 DAY = 86_400.0
-RUNNING, SUCCEEDED, FAILED, UNKNOWN = (RunId(letter * 16) for letter in "rsfz")
+RUNNING, SUCCEEDED, FAILED, UNKNOWN = (RunId(character * 16) for character in "rsfz")
 OLD = "a" * 32
 ALL = RetentionPolicy(older_than_s=0)
 
 
-class Store:
+class FakeStore:
     """A fake store that reports whether and when runs finished."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ def site(tmp_path: Path) -> SiteLayout:
     return site
 
 
-def later(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+def advance_filesystem_time(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
     """Advance the file system's clock, as the cleaner sees it, by `seconds`."""
     now = module.get_filesystem_time_s
     monkeypatch.setattr(module, "get_filesystem_time_s", lambda directory: now(directory) + seconds)
@@ -74,11 +74,11 @@ def names(directory: Path) -> set[str]:
 
 
 def test_all_files_of_finished_runs_are_removed(site: SiteLayout) -> None:
-    cleaning = SiteCleaner(site, Store().get_run_ends)
-    found = {one.name: one for one in cleaning.scan(RetentionPolicy(max_bytes=0))}
+    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    found = {one.name: one for one in cleaner.scan(RetentionPolicy(max_bytes=0))}
     assert found[RUNNING].idle_s is None
     assert found[FAILED].retriable
-    done = cleaning.remove(select_removals(found.values(), ALL, 0))
+    done = cleaner.remove(select_removals(found.values(), ALL, 0))
     assert {one.candidate.name for one in done.removed} == {SUCCEEDED, FAILED}
     assert done.errors == []
     assert names(site.runs_dir) == {RUNNING, UNKNOWN, "notes"}
@@ -98,31 +98,31 @@ def test_runs_of_all_projects_are_cleaned(site: SiteLayout) -> None:
         site.get_run_dir(run, "flora").mkdir(parents=True)
     (site.runs_dir / "elsewhere").symlink_to(site.root)
     (site.runs_dir / "closed").mkdir(mode=0)
-    cleaning = SiteCleaner(site, Store().get_run_ends)
-    assert not cleaning.remove(select_removals(cleaning.scan(ALL), ALL, 0)).errors
+    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    assert not cleaner.remove(select_removals(cleaner.scan(ALL), ALL, 0)).errors
     assert names(site.runs_dir / "flora") == {RUNNING}
     assert names(site.runs_dir) == {RUNNING, UNKNOWN, "notes", "flora", "elsewhere", "closed"}
 
 
 def test_age_of_run_counts_from_last_file_modification(site: SiteLayout) -> None:
-    found = SiteCleaner(site, Store().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
+    found = SiteCleaner(site, FakeStore().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
     assert {one.name for one in found} == {SUCCEEDED, FAILED, UNKNOWN}
     assert select_removals(found, RetentionPolicy(older_than_s=DAY), 0) == []
 
 
-@pytest.mark.parametrize("keeping", [ALL, RetentionPolicy(max_bytes=0), RetentionPolicy(free_bytes=10**18)])
+@pytest.mark.parametrize("policy", [ALL, RetentionPolicy(max_bytes=0), RetentionPolicy(free_bytes=10**18)])
 def test_unknown_run_is_kept_until_unmodified_for_one_week(
-    site: SiteLayout, monkeypatch: pytest.MonkeyPatch, keeping: RetentionPolicy
+    site: SiteLayout, monkeypatch: pytest.MonkeyPatch, policy: RetentionPolicy
 ) -> None:
     def active() -> set[str]:
         return {
             one.candidate.name
-            for one in select_removals(SiteCleaner(site, Store().get_run_ends).scan(keeping), keeping, 0)
+            for one in select_removals(SiteCleaner(site, FakeStore().get_run_ends).scan(policy), policy, 0)
         }
 
-    later(monkeypatch, 6 * DAY)
+    advance_filesystem_time(monkeypatch, 6 * DAY)
     assert UNKNOWN not in active()
-    later(monkeypatch, 2 * DAY)
+    advance_filesystem_time(monkeypatch, 2 * DAY)
     assert UNKNOWN in active()
 
 
@@ -130,28 +130,28 @@ def test_nothing_is_removed_if_store_may_belong_to_other_installation(
     site: SiteLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     environment(site, RUNNING)
-    later(monkeypatch, 90 * DAY)
-    cleaning = SiteCleaner(site, lambda _: {})
-    assert cleaning.scan(RetentionPolicy(max_bytes=0)) == []
-    assert cleaning.has_only_unknown_runs
-    cleaning.remove([])
+    advance_filesystem_time(monkeypatch, 90 * DAY)
+    cleaner = SiteCleaner(site, lambda _: {})
+    assert cleaner.scan(RetentionPolicy(max_bytes=0)) == []
+    assert cleaner.has_only_unknown_runs
+    cleaner.remove([])
     assert names(site.environments_dir / f".{OLD}.uses") == {RUNNING}
 
 
 def test_run_that_becomes_unknown_after_scan_is_kept(site: SiteLayout) -> None:
-    store = Store()
-    cleaning = SiteCleaner(site, store.get_run_ends)
-    active = select_removals(cleaning.scan(ALL), ALL, 0)
+    store = FakeStore()
+    cleaner = SiteCleaner(site, store.get_run_ends)
+    active = select_removals(cleaner.scan(ALL), ALL, 0)
     store.ends.clear()
-    assert cleaning.remove(active).removed == []
+    assert cleaner.remove(active).removed == []
 
 
 def test_run_retried_after_scan_keeps_its_files(site: SiteLayout) -> None:
-    store = Store()
-    cleaning = SiteCleaner(site, store.get_run_ends)
-    active = select_removals(cleaning.scan(ALL), ALL, 0)
+    store = FakeStore()
+    cleaner = SiteCleaner(site, store.get_run_ends)
+    active = select_removals(cleaner.scan(ALL), ALL, 0)
     store.ends[FAILED] = RunCompletion(run=FAILED)
-    cleaning.remove(active)
+    cleaner.remove(active)
     assert names(site.runs_dir) == {RUNNING, FAILED, UNKNOWN, "notes"}
 
 
@@ -159,60 +159,60 @@ def test_run_with_job_running_on_this_host_keeps_its_files(site: SiteLayout) -> 
     directory = site.attempts_dir / f"{SUCCEEDED}-0-1"
     with subprocess.Popen(["sleep", "60"], cwd=directory) as runner:
         (directory / "runner").write_text(f"{runner.pid} {read_start_time(runner.pid)} {get_boot_id()}\n")
-        cleaning = SiteCleaner(site, Store().get_run_ends)
-        cleaning.remove(select_removals(cleaning.scan(ALL), ALL, 0))
+        cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+        cleaner.remove(select_removals(cleaner.scan(ALL), ALL, 0))
         runner.kill()
     assert names(site.runs_dir) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
 
 
 @pytest.mark.usefixtures("wrong_clock")
 def test_run_with_job_running_on_other_host_keeps_its_files(site: SiteLayout) -> None:
-    goes_on, silent = (site.attempts_dir / f"{run}-0-1" / "runner" for run in (SUCCEEDED, FAILED))
-    for runner in (goes_on, silent):
+    alive, silent = (site.attempts_dir / f"{run}-0-1" / "runner" for run in (SUCCEEDED, FAILED))
+    for runner in (alive, silent):
         runner.write_text("1 1 another-boot\n")
     os.utime(silent, (silent.stat().st_mtime - DAY,) * 2)
-    cleaning = SiteCleaner(site, Store().get_run_ends)
-    cleaning.remove(select_removals(cleaning.scan(ALL), ALL, 0))
+    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    cleaner.remove(select_removals(cleaner.scan(ALL), ALL, 0))
     assert names(site.runs_dir) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
 
 
 def test_nothing_is_removed_if_run_status_is_unavailable(site: SiteLayout) -> None:
-    cleaning = SiteCleaner(site, Store().get_run_ends)
-    active = select_removals(cleaning.scan(ALL), ALL, 0)
+    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    active = select_removals(cleaner.scan(ALL), ALL, 0)
 
     def silent(runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
         raise UnavailableError("nobody answers")
 
     with pytest.raises(UnavailableError):
         SiteCleaner(site, silent).scan(ALL)
-    cleaning._get_statuses = silent
+    cleaner._get_statuses = silent
     with pytest.raises(UnavailableError):
-        cleaning.remove(active)
+        cleaner.remove(active)
     assert len(names(site.runs_dir)) == 5
 
 
-def scan_environments(site: SiteLayout, store: Store) -> tuple[SiteCleaner, CleanupCandidate]:
-    cleaning = SiteCleaner(site, store.get_run_ends)
-    return cleaning, next(one for one in cleaning.scan(RetentionPolicy(max_bytes=0)) if one.kind == "environment")
+def scan_environments(site: SiteLayout, store: FakeStore) -> tuple[SiteCleaner, CleanupCandidate]:
+    cleaner = SiteCleaner(site, store.get_run_ends)
+    return cleaner, next(one for one in cleaner.scan(RetentionPolicy(max_bytes=0)) if one.kind == "environment")
 
 
 def test_environment_is_kept_while_active_run_uses_it(site: SiteLayout) -> None:
     directory = environment(site, SUCCEEDED, RUNNING)
-    store = Store()
+    store = FakeStore()
     assert scan_environments(site, store)[1].idle_s is None
     store.ends[RUNNING] = RunCompletion(run=RUNNING, finished_ago_s=2 * DAY)
-    cleaning, found = scan_environments(site, store)
+    cleaner, found = scan_environments(site, store)
     assert found.idle_s == 2 * DAY
-    cleaning.remove(select_removals([found], ALL, 0))
+    cleaner.remove(select_removals([found], ALL, 0))
     assert not directory.exists()
     assert names(site.environments_dir) == {f".{OLD}.lock"}
 
 
 def test_environment_used_again_after_scan_is_kept(site: SiteLayout) -> None:
     directory = environment(site, SUCCEEDED)
-    cleaning, found = scan_environments(site, Store())
+    cleaner, found = scan_environments(site, FakeStore())
     record_use(directory, RUNNING)
-    assert cleaning.remove(select_removals([found], ALL, 0)).removed == []
+    assert cleaner.remove(select_removals([found], ALL, 0)).removed == []
     assert (directory / ".complete").read_text() == OLD
 
 
@@ -222,18 +222,18 @@ def test_environment_without_usage_markers_is_kept_for_week_after_first_scan(
     directory = environment(site)
     long_ago_s = time.time() - 90 * DAY
     os.utime(directory, (long_ago_s, long_ago_s))
-    assert scan_environments(site, Store())[1].idle_s is None
-    later(monkeypatch, 8 * DAY)
-    assert scan_environments(site, Store())[1].idle_s == pytest.approx(8 * DAY, abs=600)
+    assert scan_environments(site, FakeStore())[1].idle_s is None
+    advance_filesystem_time(monkeypatch, 8 * DAY)
+    assert scan_environments(site, FakeStore())[1].idle_s == pytest.approx(8 * DAY, abs=600)
 
 
 def test_redundant_usage_markers_are_removed(site: SiteLayout) -> None:
     last = RunId("t" * 16)
     directory = environment(site, SUCCEEDED, last, UNKNOWN, FAILED, RUNNING)
-    store = Store()
+    store = FakeStore()
     store.ends[last] = RunCompletion(run=last, finished_ago_s=DAY)
-    cleaning, _ = scan_environments(site, store)
-    cleaning.remove([])
+    cleaner, _ = scan_environments(site, store)
+    cleaner.remove([])
     assert names(directory.with_name(f".{OLD}.uses")) == {last, UNKNOWN, FAILED, RUNNING}
 
 
@@ -241,11 +241,11 @@ def test_cached_inputs_expire_by_last_use(site: SiteLayout, monkeypatch: pytest.
     site.input_cache_dir.mkdir()
     for name in ("a" * 64, ".0123456789abcdef.part", "notes"):
         (site.input_cache_dir / name).write_text("x")
-    later(monkeypatch, 2 * DAY)
+    advance_filesystem_time(monkeypatch, 2 * DAY)
     for days, left in ((3, 3), (1, 1)):
-        cleaning, keeping = SiteCleaner(site, Store().get_run_ends), RetentionPolicy(older_than_s=days * DAY)
-        cleaning.remove(
-            [one for one in select_removals(cleaning.scan(keeping), keeping, 0) if one.candidate.kind == "input"]
+        cleaner, policy = SiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=days * DAY)
+        cleaner.remove(
+            [one for one in select_removals(cleaner.scan(policy), policy, 0) if one.candidate.kind == "input"]
         )
         assert len(list(site.input_cache_dir.iterdir())) == left
     assert (site.input_cache_dir / "notes").exists()
@@ -258,8 +258,8 @@ def test_wrong_host_clock_does_not_age_directories(site: SiteLayout) -> None:
     (site.input_cache_dir / ("b" * 64)).touch()
     site.removed_runs_dir.mkdir()
     (site.removed_runs_dir / FAILED).touch()
-    cleaning, week = SiteCleaner(site, Store().get_run_ends), RetentionPolicy(older_than_s=7 * DAY)
-    assert cleaning.remove(select_removals(cleaning.scan(week), week, 0)).removed == []
+    cleaner, week = SiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=7 * DAY)
+    assert cleaner.remove(select_removals(cleaner.scan(week), week, 0)).removed == []
     assert names(site.removed_runs_dir) == {FAILED}
 
 
@@ -270,4 +270,4 @@ def test_wrong_host_clock_does_not_age_directories_at_read_only_site(
     # The error is mocked because root can touch any file.
     monkeypatch.setattr(os, "utime", Mock(side_effect=PermissionError))
     week = RetentionPolicy(older_than_s=7 * DAY)
-    assert not select_removals(SiteCleaner(site, Store().get_run_ends).scan(week), week, 0)
+    assert not select_removals(SiteCleaner(site, FakeStore().get_run_ends).scan(week), week, 0)

@@ -17,8 +17,8 @@ from warrener.membership import tags
 from warrener.membership.tags import WorkerTag
 from warrener.messages.heartbeats import HostAttributes
 
-BOOT = new_instance_id(datetime(2026, 11, 21, tzinfo=UTC), Random(1))
-TAG = WorkerTag(TaskKind.JOB, "up", BOOT, 3, 4, site="local", load=0.5, digest=HostAttributes(cores=2).digest)
+INSTANCE_ID = new_instance_id(datetime(2026, 11, 21, tzinfo=UTC), Random(1))
+TAG = WorkerTag(TaskKind.JOB, "up", INSTANCE_ID, 3, 4, site="local", load=0.5, digest=HostAttributes(cores=2).digest)
 
 
 def test_worker_tag_round_trips() -> None:
@@ -26,13 +26,15 @@ def test_worker_tag_round_trips() -> None:
 
 
 def test_short_tag_omits_optional_fields() -> None:
-    assert tags.parse_worker_tag(tags.format_worker_tag(TAG, short=True)) == WorkerTag(TaskKind.JOB, "up", BOOT, 3, 4)
+    assert tags.parse_worker_tag(tags.format_worker_tag(TAG, short=True)) == WorkerTag(
+        TaskKind.JOB, "up", INSTANCE_ID, 3, 4
+    )
 
 
 @pytest.mark.parametrize("kind", sorted({*TaskKind} - WORKERLESS_KINDS))
 @pytest.mark.parametrize("state", ["up", "draining", "leaving"])
 def test_every_kind_and_state_has_distinct_encoding(kind: TaskKind, state: str) -> None:
-    read = tags.parse_worker_tag(tags.format_worker_tag(WorkerTag(kind, state, BOOT, 0, 1)))
+    read = tags.parse_worker_tag(tags.format_worker_tag(WorkerTag(kind, state, INSTANCE_ID, 0, 1)))
     assert read is not None
     assert (read.kind, read.state) == (kind, state)
 

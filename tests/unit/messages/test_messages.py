@@ -26,7 +26,7 @@ from warrener_services.scheduler.tick.tick import Tick
 RUN_IDS = st.text("0123456789abcdefghjkmnpqrstvwxyz", min_size=16, max_size=16)
 NAMES = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,10}[a-z0-9])?", fullmatch=True)
 TEXTS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=20)
-MOMENTS = st.datetimes(MIN_DATETIME.replace(tzinfo=None), MAX_DATETIME.replace(tzinfo=None), timezones=st.just(UTC))
+TIMESTAMPS = st.datetimes(MIN_DATETIME.replace(tzinfo=None), MAX_DATETIME.replace(tzinfo=None), timezones=st.just(UTC))
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**60), 2**60) | st.floats(allow_nan=False, allow_infinity=False) | TEXTS,
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
@@ -45,9 +45,9 @@ NUMBERS = st.integers(0, 2**40)
 SENDER = {"worker": NAMES, "instance_id": st.from_regex(r"[0-9a-z]{1,32}", fullmatch=True)}
 KEYS = st.from_regex(r"[^\x00-\x1f\x7f\ud800-\udfff]{1,20}", fullmatch=True)
 REQUESTS = st.fixed_dictionaries(
-    {"key": KEYS, "params": BODIES, "priority": st.none() | st.integers(0, 9), "logical_time": st.none() | MOMENTS}
+    {"key": KEYS, "params": BODIES, "priority": st.none() | st.integers(0, 9), "logical_time": st.none() | TIMESTAMPS}
 )
-ORDERS = part(
+DISPATCHES = part(
     task_name=TEXTS, workflow=TEXTS, task_kind=st.sampled_from(["env", "stage", "job", "call"]), body=BODIES,
     priority=st.integers(0, 9), timeout_s=st.none() | st.floats(0, 1e6), slots=st.integers(1, 9),
     on_lost=st.sampled_from(["retry", "hold", "fail"]), token=st.none() | TOKENS,
@@ -59,42 +59,44 @@ REPORTS = part(
 )  # fmt: skip
 
 
-def some(item: st.SearchStrategy[Any], least: int = 1) -> st.SearchStrategy[list[Any]]:
+def small_lists(item: st.SearchStrategy[Any], least: int = 1) -> st.SearchStrategy[list[Any]]:
     return st.lists(item, min_size=least, max_size=3)
 
 
-def few(keys: st.SearchStrategy[str], values: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str, Any]]:
+def small_dicts(keys: st.SearchStrategy[str], values: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str, Any]]:
     """Return a strategy for mappings that are small enough for every message field."""
     return st.dictionaries(keys, values, max_size=10)
 
 
 COUNTS = st.integers(0, 2**31 - 1)
 FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
-    "submit/1": {"owner": NAMES, "workflow": BODIES, "runs": some(REQUESTS)},
+    "submit/1": {"owner": NAMES, "workflow": BODIES, "runs": small_lists(REQUESTS)},
     "accepted/1": {
-        "results": some(st.fixed_dictionaries({"key": TEXTS, "run": st.none() | RUN_IDS, "new": st.booleans()}), 0)
+        "results": small_lists(
+            st.fixed_dictionaries({"key": TEXTS, "run": st.none() | RUN_IDS, "new": st.booleans()}), 0
+        )
     },
-    "cancel/1": {"owner": NAMES, "runs": some(RUN_IDS)},
+    "cancel/1": {"owner": NAMES, "runs": small_lists(RUN_IDS)},
     "dispatches/1": {
-        "issued_at": MOMENTS,
-        "dispatches": some(ORDERS),
+        "issued_at": TIMESTAMPS,
+        "dispatches": small_lists(DISPATCHES),
         "claim": st.booleans(),
         "report_shard": st.none() | st.integers(0, 1023),
     },
     "scheduler-reply/1": {
         "instance_id": SENDER["instance_id"],
-        "grants": some(part(token=TOKENS, seq=NUMBERS), 0),
-        "rejections": some(part(reason=TEXTS, seq=NUMBERS), 0),
-        "receipts": some(part(applied=st.booleans()), 0),
-        "stops": some(part(reason=st.sampled_from(["cancelled", "revoked"])), 0),
-        "extensions": some(st.fixed_dictionaries({"seq": NUMBERS, "attempts": some(part(), 0)}), 0),
+        "grants": small_lists(part(token=TOKENS, seq=NUMBERS), 0),
+        "rejections": small_lists(part(reason=TEXTS, seq=NUMBERS), 0),
+        "receipts": small_lists(part(applied=st.booleans()), 0),
+        "stops": small_lists(part(reason=st.sampled_from(["cancelled", "revoked"])), 0),
+        "extensions": small_lists(st.fixed_dictionaries({"seq": NUMBERS, "attempts": small_lists(part(), 0)}), 0),
     },
     "heartbeat-request/1": {},
-    "claims/1": {**SENDER, "site": NAMES, "seq": NUMBERS, "claims": some(part(token=st.none() | TOKENS))},
-    "reports/1": {**SENDER, "reports": some(REPORTS)},
+    "claims/1": {**SENDER, "site": NAMES, "seq": NUMBERS, "claims": small_lists(part(token=st.none() | TOKENS))},
+    "reports/1": {**SENDER, "reports": small_lists(REPORTS)},
     "logs/1": {
         **SENDER,
-        "chunks": some(
+        "chunks": small_lists(
             part(
                 token=TOKENS,
                 stream=st.sampled_from(["stdout", "stderr"]),
@@ -115,19 +117,21 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "full-log/1": {
         "available": st.booleans(),
         "next": st.none() | COUNTS,
-        "chunks": some(st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0),
+        "chunks": small_lists(
+            st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0
+        ),
     },
     "duplicate-worker/1": {**SENDER, "host": TEXTS},
     "sensor-checks/1": {
         "instance_id": TOKENS,
         "token": TOKENS,
-        "checks": some(st.fixed_dictionaries({"type": st.just("job"), "location": TEXTS, "job": JSON})),
+        "checks": small_lists(st.fixed_dictionaries({"type": st.just("job"), "location": TEXTS, "job": JSON})),
     },
-    "sensor-results/1": {"results": some(st.fixed_dictionaries({"state": st.just("present"), "output": JSON}))},
-    "run-completion-request/1": {"runs": some(RUN_IDS, 0), "token": TOKENS},
+    "sensor-results/1": {"results": small_lists(st.fixed_dictionaries({"state": st.just("present"), "output": JSON}))},
+    "run-completion-request/1": {"runs": small_lists(RUN_IDS, 0), "token": TOKENS},
     "run-completions/1": {
         "token": TOKENS,
-        "completions": some(
+        "completions": small_lists(
             st.fixed_dictionaries({"run": RUN_IDS, "finished_ago_s": st.none() | st.floats(0, 1e9)}), 0
         ),
     },
@@ -135,7 +139,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         **SENDER,
         "seq": NUMBERS,
         "task_kind": st.just("call"),
-        "apps": some(NAMES, 0),
+        "apps": small_lists(NAMES, 0),
         "site": NAMES,
         "host": TEXTS,
         "member": st.none() | TEXTS,
@@ -143,19 +147,19 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "free": st.integers(0, 99),
         "load": st.floats(0, 99),
         "state": st.sampled_from(["up", "draining"]),
-        "attempts": some(part(token=TOKENS), 0),
+        "attempts": small_lists(part(token=TOKENS), 0),
     },
-    "wake/1": {"shards": some(st.integers(0, 1023), 0)},
+    "wake/1": {"shards": small_lists(st.integers(0, 1023), 0)},
     "demand/1": {
         "scheduler": NAMES,
-        "used": few(NAMES, COUNTS),
-        "task_queues": few(
+        "used": small_dicts(NAMES, COUNTS),
+        "task_queues": small_dicts(
             TEXTS,
             st.fixed_dictionaries(
-                {"in_flight": COUNTS, "ready": COUNTS, "queued": COUNTS, "sites": few(NAMES, COUNTS)}
+                {"in_flight": COUNTS, "ready": COUNTS, "queued": COUNTS, "sites": small_dicts(NAMES, COUNTS)}
             ),
         ),
-        "slots": few(TEXTS, COUNTS),
+        "slots": small_dicts(TEXTS, COUNTS),
     },
     "autoscaler/1": {
         "autoscaler_id": TEXTS,
@@ -163,27 +167,27 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "pool": NAMES,
         "leader_lock": TEXTS,
         "is_leader": st.booleans(),
-        "task_queues": some(TEXTS, 0),
+        "task_queues": small_lists(TEXTS, 0),
         "minimum": COUNTS,
         "maximum": COUNTS,
         "desired": COUNTS,
         "running": COUNTS,
         "reason": TEXTS,
-        "action_at": st.none() | MOMENTS,
+        "action_at": st.none() | TIMESTAMPS,
     },
     "members/1": {
-        "members": some(
+        "members": small_lists(
             st.fixed_dictionaries(
-                {"name": TEXTS, "status": st.sampled_from(["alive", "failed"]), "tags": few(TEXTS, TEXTS)}
+                {"name": TEXTS, "status": st.sampled_from(["alive", "failed"]), "tags": small_dicts(TEXTS, TEXTS)}
             ),
             0,
         ),
         "is_snapshot": st.booleans(),
     },
     "events/1": {
-        "events": some(
+        "events": small_lists(
             st.fixed_dictionaries(
-                {"run": RUN_IDS, "owner": TEXTS, "state": TEXTS, "at": MOMENTS, "n": st.none() | COUNTS}
+                {"run": RUN_IDS, "owner": TEXTS, "state": TEXTS, "at": TIMESTAMPS, "n": st.none() | COUNTS}
             )
         )
     },
@@ -195,7 +199,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "owner": TEXTS,
         "severity": st.none() | st.sampled_from(["critical", "info"]),
         "resolved": st.booleans(),
-        "at": MOMENTS,
+        "at": TIMESTAMPS,
     },
 }
 

@@ -22,7 +22,7 @@ from warrener.messages.signing import (
 )
 
 REF = AttemptRef(RunId("0" * 16), 1, 2)
-WORKER, BOOT = WorkerName("job-a"), InstanceId("b1")
+WORKER, INSTANCE_ID = WorkerName("job-a"), InstanceId("b1")
 
 
 @pytest.fixture
@@ -123,18 +123,18 @@ def test_public_key_file_matches_signer(directory: Path) -> None:
 
 def test_claim_token_depends_on_attempt_worker_and_instance() -> None:
     key = ClaimKey(b"secret")
-    token = key.token(REF, WORKER, BOOT)
+    token = key.token(REF, WORKER, INSTANCE_ID)
     assert len(token) == 32
-    assert is_same_token(token, ClaimKey(b"secret").token(REF, WORKER, BOOT))
+    assert is_same_token(token, ClaimKey(b"secret").token(REF, WORKER, INSTANCE_ID))
     others = {
-        key.token(REF._replace(attempt=3), WORKER, BOOT),
-        key.token(REF._replace(n=2), WORKER, BOOT),
-        key.token(REF._replace(run=RunId("1" * 16)), WORKER, BOOT),
-        key.token(REF, WorkerName("job-b"), BOOT),
+        key.token(REF._replace(attempt=3), WORKER, INSTANCE_ID),
+        key.token(REF._replace(n=2), WORKER, INSTANCE_ID),
+        key.token(REF._replace(run=RunId("1" * 16)), WORKER, INSTANCE_ID),
+        key.token(REF, WorkerName("job-b"), INSTANCE_ID),
         key.token(REF, WORKER, InstanceId("b2")),
         key.direct_token(REF, "app"),
         key.direct_token(REF, "other"),
-        ClaimKey(b"another").token(REF, WORKER, BOOT),
+        ClaimKey(b"another").token(REF, WORKER, INSTANCE_ID),
     }
     assert len(others) == 8
     assert token not in others

@@ -22,7 +22,7 @@ class Node:
 async def test_reference_cycles_are_collected_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "_GC_INTERVAL_S", 0.01)
     before = gc.get_threshold()
-    tidying = asyncio.create_task(service.collect_garbage_periodically())
+    collector = asyncio.create_task(service.collect_garbage_periodically())
     try:
         async with asyncio.timeout(60):
             await wait_until(gc.get_freeze_count)
@@ -33,6 +33,6 @@ async def test_reference_cycles_are_collected_periodically(monkeypatch: pytest.M
             del node
             await gone.wait()
     finally:
-        tidying.cancel()
+        collector.cancel()
         gc.unfreeze()
         gc.set_threshold(*before)

@@ -10,11 +10,11 @@ from warrener.runtime.supervision import run_with_restarts
 
 
 async def test_component_that_raises_during_cancellation_is_not_restarted() -> None:
-    begun = asyncio.Event()
+    started = asyncio.Event()
 
     async def fails_at_its_end() -> None:
-        first = not begun.is_set()
-        begun.set()
+        first = not started.is_set()
+        started.set()
         try:
             await asyncio.Event().wait()
         finally:
@@ -26,11 +26,11 @@ async def test_component_that_raises_during_cancellation_is_not_restarted() -> N
             tasks.create_task(fails_at_its_end())
             await asyncio.Event().wait()
 
-    part = asyncio.create_task(run_with_restarts("a part", work))
-    await begun.wait()
-    part.cancel()
-    done, _ = await asyncio.wait([part], timeout=5)
-    part.cancel()
+    component = asyncio.create_task(run_with_restarts("a part", work))
+    await started.wait()
+    component.cancel()
+    done, _ = await asyncio.wait([component], timeout=5)
+    component.cancel()
     assert done, "it went on"
     with pytest.raises(asyncio.CancelledError):
-        await part
+        await component

@@ -10,7 +10,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import RestorePoint
 
 
-def bring_back(harness: SchedulerHarness, number: int) -> None:
+def simulate_restore(harness: SchedulerHarness, number: int) -> None:
     """Restart the scheduler as if the current database had been restored from a backup."""
     restored = RestorePoint(number, max(harness.list_runs(), key=get_creation_key), harness.now)
     harness.config = replace(harness.config, keys=harness.config.keys.for_incarnations([number]), restored=restored)
@@ -22,11 +22,11 @@ def test_attempt_from_before_restore_is_stopped_and_its_report_is_stale(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
-    past = harness.grant(worker, harness.last_dispatch())
-    bring_back(harness, 7)
-    harness.deliver(worker.heartbeat(past))
+    old_grant = harness.grant(worker, harness.last_dispatch())
+    simulate_restore(harness, 7)
+    harness.deliver(worker.heartbeat(old_grant))
     assert [stop.reason for stop in worker.stops] == ["revoked"]
-    harness.deliver(worker.report(past))
+    harness.deliver(worker.report(old_grant))
     assert [receipt.applied for receipt in worker.receipts] == [False]
     assert harness.list_stale_reasons(run) == ["its claim token is not valid for this attempt"]
     assert harness.get_task(run).state is TaskState.RUNNING
@@ -34,7 +34,7 @@ def test_attempt_from_before_restore_is_stopped_and_its_report_is_stale(
     harness.add_workers(worker)
     grant = harness.grant(worker, harness.last_dispatch())
     assert grant.attempt > 700
-    harness.deliver(worker.report(past), worker.report(grant))
+    harness.deliver(worker.report(old_grant), worker.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
     assert harness.list_stale_reasons(run)[1:] == ["its attempt has already ended"]
 
@@ -43,9 +43,9 @@ def test_report_for_run_missing_from_backup_is_recorded_if_token_is_valid(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
-    past = harness.grant(worker, harness.last_dispatch())
-    bring_back(harness, 7)
-    unknown = past.model_copy(update={"run": run[:-1] + ("0" if run[-1] != "0" else "1")})
+    old_grant = harness.grant(worker, harness.last_dispatch())
+    simulate_restore(harness, 7)
+    unknown = old_grant.model_copy(update={"run": run[:-1] + ("0" if run[-1] != "0" else "1")})
     token = harness.config.keys.previous_claim_keys[0].token(unknown.ref, worker.name, worker.instance_id)
     harness.deliver(worker.report(unknown.model_copy(update={"token": token})), worker.report(unknown))
     assert [receipt.applied for receipt in worker.receipts] == [False]
@@ -55,7 +55,7 @@ def test_report_for_run_missing_from_backup_is_recorded_if_token_is_valid(
 def test_new_runs_start_at_attempt_one(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.submit({"a": job()})
     harness.advance(seconds=1)
-    bring_back(harness, 7)
+    simulate_restore(harness, 7)
     harness.submit({"b": job()})
     assert harness.last_dispatch("b").attempt == 1
     grant = harness.grant(worker, harness.last_dispatch("b"))

@@ -14,10 +14,10 @@ from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 
-WRONG = [timedelta(hours=1), timedelta(days=1)]
+CLOCK_SKEWS = [timedelta(hours=1), timedelta(days=1)]
 
 
-@pytest.mark.parametrize("ahead", WRONG, ids=str)
+@pytest.mark.parametrize("ahead", CLOCK_SKEWS, ids=str)
 def test_lease_written_by_fast_clock_expires_on_time(harness: SchedulerHarness, ahead: timedelta) -> None:
     harness.now += ahead
     dead, other = FakeWorker("job-a", TaskKind.JOB), FakeWorker("job-b", TaskKind.JOB)
@@ -31,7 +31,7 @@ def test_lease_written_by_fast_clock_expires_on_time(harness: SchedulerHarness, 
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 2)
 
 
-@pytest.mark.parametrize("ahead", WRONG, ids=str)
+@pytest.mark.parametrize("ahead", CLOCK_SKEWS, ids=str)
 def test_dispatch_written_by_fast_clock_is_requeued_on_time(harness: SchedulerHarness, ahead: timedelta) -> None:
     harness.now += ahead
     harness.add_workers(FakeWorker("call-a"))
@@ -42,11 +42,11 @@ def test_dispatch_written_by_fast_clock_is_requeued_on_time(harness: SchedulerHa
     assert harness.get_task(run).state is TaskState.READY
 
 
-def ownership(harness: SchedulerHarness, name: str = "rig") -> ShardLeaseManager:
+def make_lease_manager(harness: SchedulerHarness, name: str = "rig") -> ShardLeaseManager:
     return ShardLeaseManager(harness.store, name, "life", timedelta(seconds=6), lambda: harness.now)
 
 
-@pytest.mark.parametrize("ahead", WRONG, ids=str)
+@pytest.mark.parametrize("ahead", CLOCK_SKEWS, ids=str)
 async def test_retry_written_by_fast_clock_starts_after_its_delay(harness: SchedulerHarness, ahead: timedelta) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB)
     harness.now += ahead
@@ -56,9 +56,9 @@ async def test_retry_written_by_fast_clock_starts_after_its_delay(harness: Sched
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause="exit", exit_code=1)
     )
     assert harness.get_task(run).state is TaskState.WAITING
-    await beats(harness)
+    await renew_shard_leases(harness)
     harness.now -= ahead
-    owner = ownership(harness)
+    owner = make_lease_manager(harness)
     await owner.acquire()
     assert owner.previous_leader_skew == ahead
     harness.crash()
@@ -78,18 +78,18 @@ async def test_start_timeout_written_by_fast_clock_is_corrected_but_long_delay_i
     due_at = harness.get_task(waits).due_at
     harness.now += timedelta(minutes=30)
     run = harness.submit({"t": call(start_timeout="1m")})
-    await beats(harness)
+    await renew_shard_leases(harness)
     harness.now -= timedelta(minutes=30)
-    await ownership(harness).acquire()
+    await make_lease_manager(harness).acquire()
     harness.crash()
     harness.advance(seconds=61)
     assert harness.get_task(run).state is TaskState.EXPIRED
     assert harness.get_task(waits).due_at == due_at
 
 
-async def beats(harness: SchedulerHarness) -> None:
+async def renew_shard_leases(harness: SchedulerHarness) -> None:
     """Acquire and renew all shard leases, so that they record the harness's current time."""
-    owner = ownership(harness)
+    owner = make_lease_manager(harness)
     await owner.acquire()
     await owner.renew()
 
@@ -100,7 +100,7 @@ async def test_synced_clock_follows_database_and_tolerates_slow_response() -> No
     assert await clock.sync() == timedelta(hours=1)
     assert clock.now() == theirs.at
     assert await clock.sync() == timedelta()
-    slow = DatabaseSyncedClock(own, theirs.make_time_source(after=lambda: own.pass_by(hours=3)))
+    slow = DatabaseSyncedClock(own, theirs.make_time_source(after=lambda: own.advance(hours=3)))
     assert await slow.measure_lag() == timedelta()
 
 
@@ -116,7 +116,7 @@ class ManualClock:
     def uptime_s(self) -> float:
         return self.at.timestamp()
 
-    def pass_by(self, **length: float) -> None:
+    def advance(self, **length: float) -> None:
         self.at += timedelta(**length)
 
     def make_time_source(self, after: Callable[[], None] = lambda: None) -> Callable[[], Awaitable[datetime]]:

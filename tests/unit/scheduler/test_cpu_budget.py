@@ -357,14 +357,14 @@ def test_child_runs_finishing_together_neither_stall_tick_nor_fail(harness: Harn
 def test_gateway_moves_expensive_validation_off_its_event_loop(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, templates: int, needs_a_process: bool
 ) -> None:
-    on_the_loop_s, apart = list[float](), AsyncMock()
+    on_the_loop_s, subprocess_validator = list[float](), AsyncMock()
 
     async def to_thread(function: Callable[..., Any], *arguments: Any) -> Any:
         on_the_loop_s.append(harness.cpu_s)
         return function(*arguments)
 
     monkeypatch.setattr(asyncio, "to_thread", to_thread)
-    monkeypatch.setattr(admission, "_validate_in_subprocess", apart)
+    monkeypatch.setattr(admission, "_validate_in_subprocess", subprocess_validator)
     workflow = {"workflow": "w", "tasks": {"a": call(args={"x": "{{ run.id | upper }}"})}}
     harness.cost_s = 0.01
     asyncio.run(
@@ -373,7 +373,7 @@ def test_gateway_moves_expensive_validation_off_its_event_loop(
         )
     )
     assert on_the_loop_s[0] < 0.1
-    assert apart.called == needs_a_process
+    assert subprocess_validator.called == needs_a_process
 
 
 @pytest.mark.parametrize("is_split", [False, True])

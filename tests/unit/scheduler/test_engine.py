@@ -55,7 +55,7 @@ def test_finished_runs_leave_nothing_in_memory(
     assert not state.attempts.leases
     assert not state.runs.sites
     assert not any(state.attempts.used_slots.values())
-    assert not any(len(line.window) for line in state.ready_queues)
+    assert not any(len(ready_queue.window) for ready_queue in state.ready_queues)
 
 
 def test_ready_tasks_beyond_memory_limit_stay_in_database(harness: SchedulerHarness) -> None:

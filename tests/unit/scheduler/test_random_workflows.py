@@ -32,101 +32,101 @@ class RandomRun:
     """Drives one random run by acting as its workers and as the operator."""
 
     def __init__(self, harness: SchedulerHarness, call_worker: FakeWorker, rng: Random) -> None:
-        self._rig, self._caller, self._chance = harness, call_worker, rng
+        self._harness, self._caller, self._rng = harness, call_worker, rng
         self._stager = FakeWorker("stager", TaskKind.STAGE, slots=50)
         harness.add_workers(self._stager)
         self._seen = 0
         self._taken: set[AttemptRef] = set()
         self._open: list[Dispatch] = []
-        self.fails = rng.choice([0, 0.2, 0.5])
-        self.done: list[str] = []
+        self.failure_rate = rng.choice([0, 0.2, 0.5])
+        self.history: list[str] = []
 
     def begin(self) -> RunId | None:
         """Submit a random workflow, and return the run ID, or `None` if the workflow is rejected."""
-        workflow = random_workflows.generate_workflow(self._chance)
-        accepted = self._rig.submit_and_get_reply(
+        workflow = random_workflows.generate_workflow(self._rng)
+        accepted = self._harness.submit_and_get_reply(
             SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
         ).results[0]
         return accepted.run
 
     def step(self) -> bool:
         """Finish one random dispatched attempt, and return whether there was one."""
-        for dispatch in self._rig.dispatches[self._seen :]:
+        for dispatch in self._harness.dispatches[self._seen :]:
             if dispatch.ref not in self._taken:  # A dispatch may be delivered more than once.
                 self._taken.add(dispatch.ref)
                 self._open.append(dispatch)
-        self._seen = len(self._rig.dispatches)
+        self._seen = len(self._harness.dispatches)
         if not self._open:
             return False
-        dispatch = self._open.pop(self._chance.randrange(len(self._open)))
+        dispatch = self._open.pop(self._rng.randrange(len(self._open)))
         if dispatch.task_kind is TaskKind.STAGE:
             self._read(dispatch)
         elif dispatch.ref in {stop.ref for stop in self._caller.stops}:
-            self._rig.deliver(self._caller.report(dispatch, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))
-        elif self._chance.random() < self.fails:
-            code = self._chance.choice([1, random_workflows.ABORTING_EXIT])
-            self._rig.deliver(
+            self._harness.deliver(self._caller.report(dispatch, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))
+        elif self._rng.random() < self.failure_rate:
+            code = self._rng.choice([1, random_workflows.ABORTING_EXIT])
+            self._harness.deliver(
                 self._caller.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=code)
             )
         elif "generates_tasks" in dispatch.body.get("args", ()):
-            self._rig.deliver(
+            self._harness.deliver(
                 self._caller.report(
-                    dispatch, output=random_workflows.generate_added_tasks(self._chance, dispatch.task_name)
+                    dispatch, output=random_workflows.generate_added_tasks(self._rng, dispatch.task_name)
                 )
             )
         else:
-            self._rig.deliver(self._caller.report(dispatch, output=1))
+            self._harness.deliver(self._caller.report(dispatch, output=1))
         return True
 
     def _read(self, dispatch: Dispatch) -> None:
         """Read one page of a map's items, unless the claim is refused."""
-        self._rig.deliver(self._stager.claim(dispatch))
+        self._harness.deliver(self._stager.claim(dispatch))
         for grant in [grant for grant in self._stager.grants if grant.ref == dispatch.ref]:
-            if self._chance.random() < self.fails:
-                self._rig.deliver(self._stager.report(grant, AttemptOutcome.FAILED, cause=FailureCause.ERROR))
+            if self._rng.random() < self.failure_rate:
+                self._harness.deliver(self._stager.report(grant, AttemptOutcome.FAILED, cause=FailureCause.ERROR))
             else:
-                self._rig.deliver(self._stager.report(grant, output=random_workflows.make_item_page(dispatch)))
+                self._harness.deliver(self._stager.report(grant, output=random_workflows.make_item_page(dispatch)))
 
     def pass_time(self, seconds: float = 1) -> None:
-        self._rig.advance(seconds=seconds)
-        self._rig.deliver(self._caller.heartbeat(), self._stager.heartbeat())
+        self._harness.advance(seconds=seconds)
+        self._harness.deliver(self._caller.heartbeat(), self._stager.heartbeat())
 
-    def meddle(self, run: RunId) -> None:
+    def send_random_command(self, run: RunId) -> None:
         """Send a random command for the run or one of its tasks."""
-        what = self._chance.choice(_COMMANDS)
-        name = self._chance.choice([*self._rig.get_states(run)])
-        if what == "skip" or (what == "rerun" and self._chance.random() < 0.6):
-            self.want(run, what, tasks=[name], cancel=True, succeeded=self._chance.random() < 0.5)
+        what = self._rng.choice(_COMMANDS)
+        name = self._rng.choice([*self._harness.get_states(run)])
+        if what == "skip" or (what == "rerun" and self._rng.random() < 0.6):
+            self.send_command(run, what, tasks=[name], cancel=True, succeeded=self._rng.random() < 0.5)
         elif what == "change":
-            new = self._chance.choice([{"params": {"p": len(self.done) + 1}}, {"priority": self._chance.randrange(10)}])
-            digest = self._rig.get_run(run).digest
-            self.want(run, what, digest=digest, was={"digest": digest}, **new)
+            new = self._rng.choice([{"params": {"p": len(self.history) + 1}}, {"priority": self._rng.randrange(10)}])
+            digest = self._harness.get_run(run).digest
+            self.send_command(run, what, digest=digest, was={"digest": digest}, **new)
         else:
-            self.want(run, what)
+            self.send_command(run, what)
 
-    def want(self, run: RunId, what: CommandAction, **detail: Any) -> None:
-        self.done.append(f"{what} {detail}")
-        command = NewRunCommand(run, what, self._rig.now, None, json.dumps(detail))
-        self._rig.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
-        for _ in range(self._chance.choice([0, 2, 12])):
+    def send_command(self, run: RunId, what: CommandAction, **detail: Any) -> None:
+        self.history.append(f"{what} {detail}")
+        command = NewRunCommand(run, what, self._harness.now, None, json.dumps(detail))
+        self._harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        for _ in range(self._rng.choice([0, 2, 12])):
             self.pass_time()
 
     def crash(self) -> None:
-        self.done.append("crash")
-        self._rig.crash()
+        self.history.append("crash")
+        self._harness.crash()
         self.pass_time()
 
-    def end(self, run: RunId) -> str:
+    def run_to_completion(self, run: RunId) -> str:
         """Finish all attempts until the run has ended and no command is pending, and return the run's state."""
         idle = 0
         while idle < _MAX_STEPS:
-            is_over = self._rig.get_run(run).state in FINAL_RUN_STATES
-            if is_over and not self._rig.transact(lambda tx: tx.commands.list_by_run(run)):
-                return self._rig.get_run(run).state
+            is_finished = self._harness.get_run(run).state in FINAL_RUN_STATES
+            if is_finished and not self._harness.transact(lambda tx: tx.commands.list_by_run(run)):
+                return self._harness.get_run(run).state
             idle = 0 if self.step() else idle + 1
             if idle:
                 self.pass_time(1 if idle < 50 else 20)
-        raise AssertionError(f"it does not end after {self.done}: {self._rig.get_states(run)}")
+        raise AssertionError(f"it does not end after {self.history}: {self._harness.get_states(run)}")
 
 
 @pytest.mark.parametrize("seed", sample(_SEEDS, case_count(60)))
@@ -135,28 +135,28 @@ def test_every_run_finishes_and_succeeds_once_nothing_fails(seed: int, monkeypat
     harness, caller = SchedulerHarness(seed=seed + 1), FakeWorker("caller", slots=50)
     harness.add_workers(caller)
     with force_chunking(monkeypatch) if seed % 2 else nullcontext():
-        graph = RandomRun(harness, caller, rng)
-        run = graph.begin()
+        scenario = RandomRun(harness, caller, rng)
+        run = scenario.begin()
         if run is None:
             return
         for _ in range(rng.randrange(2, 25)):
             what = rng.random()
             if what < 0.6:
-                graph.step()
+                scenario.step()
             elif what < 0.75:
-                graph.pass_time()
+                scenario.pass_time()
             elif what < 0.8:
-                graph.crash()
+                scenario.crash()
             else:
-                graph.meddle(run)
-        graph.want(run, "resume")
-        state, graph.fails = graph.end(run), 0
+                scenario.send_random_command(run)
+        scenario.send_command(run, "resume")
+        state, scenario.failure_rate = scenario.run_to_completion(run), 0
         # Leave out map items, because a map may have different items by now.
         written = [name for name in harness.get_states(run) if "[" not in name]
         # The last rerun names all tasks, to include those that the operator skipped.
-        for again in ({}, {}, {"tasks": written}):
+        for detail in ({}, {}, {"tasks": written}):
             if state != RunState.SUCCEEDED:
-                graph.want(run, "rerun", **again)
-                state = graph.end(run)
-        assert state == RunState.SUCCEEDED, (graph.done, harness.get_states(run))
+                scenario.send_command(run, "rerun", **detail)
+                state = scenario.run_to_completion(run)
+        assert state == RunState.SUCCEEDED, (scenario.history, harness.get_states(run))
         harness.check_invariants()

@@ -58,18 +58,18 @@ class SchedulerMachine(RuleBasedStateMachine):
     @initialize(seed=PICK)
     def begin(self, seed: int) -> None:
         self.harness = SchedulerHarness(seed=seed)
-        self.crew = [
+        self.workers = [
             FakeWorker("call-a", slots=3),
             FakeWorker("call-b", slots=2),
             FakeWorker("job-a", TaskKind.JOB, slots=3),
             FakeWorker("job-b", TaskKind.JOB, slots=4, site="other"),
             FakeWorker("job-a", TaskKind.JOB, slots=3, instance_id="b2"),
         ]
-        self.past: list[Delivery] = []
+        self.delivered: list[Delivery] = []
         self.keys = 0
         self.ended: dict[TaskRef, tuple[TaskState, int, str | None]] = {}
         self.reopened: set[RunId] = set()
-        self.harness.add_workers(*self.crew[:4])
+        self.harness.add_workers(*self.workers[:4])
 
     def teardown(self) -> None:
         if hasattr(self, "harness"):
@@ -79,7 +79,7 @@ class SchedulerMachine(RuleBasedStateMachine):
 
     def send(self, *bodies: MessageBody) -> None:
         deliveries = [self.harness.make_delivery(body) for body in bodies]
-        self.past += deliveries
+        self.delivered += deliveries
         self.harness.deliver(*deliveries)
 
     @rule(which=PICK, priority=st.none() | st.integers(0, 9))
@@ -92,7 +92,9 @@ class SchedulerMachine(RuleBasedStateMachine):
     def claim(self, orders: list[int], who: int) -> None:
         if self.harness.dispatches:
             self.send(
-                self.crew[who % len(self.crew)].claim(*(self._pick(self.harness.dispatches, one) for one in orders))
+                self.workers[who % len(self.workers)].claim(
+                    *(self._pick(self.harness.dispatches, one) for one in orders)
+                )
             )
 
     @rule(which=PICK)
@@ -100,12 +102,12 @@ class SchedulerMachine(RuleBasedStateMachine):
         dispatches = [dispatch for dispatch in self.harness.dispatches[-4:] if dispatch.token is None]
         if dispatches:
             dispatch = self._pick(dispatches, which)
-            able = [worker for worker in self.crew if worker.kind is dispatch.task_kind]
+            able = [worker for worker in self.workers if worker.kind is dispatch.task_kind]
             self.send(self._pick(able, which).claim(dispatch))
 
     @rule(which=PICK, outcome=OUTCOMES, output=st.sampled_from([None, 1, {"x": 2}]))
-    def report_what_was_granted(self, which: int, outcome: AttemptOutcome, output: Any) -> None:
-        grants = [(worker, grant) for worker in self.crew for grant in worker.grants[-4:]]
+    def report_granted_attempt(self, which: int, outcome: AttemptOutcome, output: Any) -> None:
+        grants = [(worker, grant) for worker in self.workers for grant in worker.grants[-4:]]
         if grants:
             worker, grant = self._pick(grants, which)
             self.send(worker.report(grant, outcome, cause=CAUSES[outcome], output=output))
@@ -115,27 +117,27 @@ class SchedulerMachine(RuleBasedStateMachine):
         direct = [dispatch for dispatch in self.harness.dispatches[-8:] if dispatch.token is not None]
         if direct:
             self.send(
-                self.crew[which % 2].report(self._pick(direct, which), outcome, cause=CAUSES[outcome], output=output)
+                self.workers[which % 2].report(self._pick(direct, which), outcome, cause=CAUSES[outcome], output=output)
             )
 
     @rule(which=PICK, who=PICK)
     def forge(self, which: int, who: int) -> None:
         if self.harness.dispatches:
             dispatch = self._pick(self.harness.dispatches, which)
-            self.send(self.crew[who % len(self.crew)].report(dispatch.model_copy(update={"token": "0" * 32})))
+            self.send(self.workers[who % len(self.workers)].report(dispatch.model_copy(update={"token": "0" * 32})))
 
     @rule(who=PICK, holds=st.booleans(), state=st.sampled_from(["up", "up", "up", "draining", "leaving"]))
-    def beat(self, who: int, holds: bool, state: str) -> None:
-        worker = self.crew[who % len(self.crew)]
+    def send_heartbeat(self, who: int, holds: bool, state: str) -> None:
+        worker = self.workers[who % len(self.workers)]
         self.send(worker.heartbeat(*(worker.grants[-6:] if holds else []), state=state))
 
     @rule(who=PICK, status=st.sampled_from(["failed", "alive", "left"]), full=st.booleans())
-    def gossip(self, who: int, status: Any, full: bool) -> None:
-        name = self.crew[who % len(self.crew)].name
+    def send_membership_update(self, who: int, status: Any, full: bool) -> None:
+        name = self.workers[who % len(self.workers)].name
         self.send(MembershipUpdate(members=[MemberInfo(name=name, status=status)], is_snapshot=full))
 
     @rule(seconds=st.sampled_from([0.5, 5, 20, 40, 70, 700]))
-    def let_time_pass(self, seconds: float) -> None:
+    def advance_time(self, seconds: float) -> None:
         self.harness.advance(seconds=seconds)
 
     @rule(which=PICK, by_message=st.booleans())
@@ -167,14 +169,14 @@ class SchedulerMachine(RuleBasedStateMachine):
             )
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))
-    @precondition(lambda self: self.past)
+    @precondition(lambda self: self.delivered)
     def redeliver(self, which: list[int]) -> None:
-        self.harness.deliver(*(self._pick(self.past, one) for one in which))
+        self.harness.deliver(*(self._pick(self.delivered, one) for one in which))
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))
-    @precondition(lambda self: self.past)
+    @precondition(lambda self: self.delivered)
     def redeliver_with_new_ids(self, which: list[int]) -> None:
-        old = [self._pick(self.past, one) for one in which]
+        old = [self._pick(self.delivered, one) for one in which]
         self.harness.deliver(*(self.harness.make_delivery(one.body, kind=one.kind) for one in old))
 
     @rule()
@@ -182,10 +184,11 @@ class SchedulerMachine(RuleBasedStateMachine):
         self.harness.crash()
 
     @rule(which=st.lists(PICK, min_size=1, max_size=3))
-    @precondition(lambda self: self.past)
+    @precondition(lambda self: self.delivered)
     def crash_before_the_commit(self, which: list[int]) -> None:
         deliveries = [
-            self.harness.make_delivery(one.body, kind=one.kind) for one in (self._pick(self.past, n) for n in which)
+            self.harness.make_delivery(one.body, kind=one.kind)
+            for one in (self._pick(self.delivered, n) for n in which)
         ]
 
         def die(tx: Any) -> None:
@@ -208,12 +211,12 @@ class SchedulerMachine(RuleBasedStateMachine):
     def an_attempt_has_one_holder(self) -> None:
         if hasattr(self, "harness"):
             holders: dict[AttemptRef, FakeWorker] = {}
-            for worker in self.crew:
+            for worker in self.workers:
                 for grant in worker.grants:
                     assert holders.setdefault(grant.ref, worker) is worker
 
     @invariant()
-    def what_ended_stays_ended(self) -> None:
+    def finished_tasks_stay_finished(self) -> None:
         if not hasattr(self, "harness"):
             return
         for run in self.harness.list_runs():
@@ -257,7 +260,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             if all(harness.get_run(run).state in FINAL_RUN_STATES for run in harness.list_runs()):
                 break
         self.state_matches_database()
-        self.what_ended_stays_ended()
+        self.finished_tasks_stay_finished()
         for run in harness.list_runs():
             assert harness.get_run(run).state in FINAL_RUN_STATES, {
                 row.name: (row.state, row.due_at) for row in self._tasks(run)

@@ -53,15 +53,19 @@ def _inner(params: dict[str, Any]) -> dict[str, Any]:
 
 
 SOURCES_OF_DATA: dict[str, Callable[[EventsHarness], object]] = {
-    "parameter": lambda mill: mill.start_run({"a": job_with("{{ params.p }}")}, top={"params": TEXT}, params={"p": DB}),
-    "output": lambda mill: _from_output(mill, job_with("{{ tasks.a.output }}"), DB),
-    "two halves": lambda mill: _from_output(mill, job_with("secret:{{ tasks.a.output }}"), "//db"),
-    "whole env": lambda mill: _from_output(mill, {"job": {"argv": ["true"], "env": "{{ tasks.a.output }}"}}, {"X": DB}),
-    "map item": lambda mill: _from_output(mill, job_with("{{ item }}", for_each="tasks.a.output"), [DB]),
-    "sub-workflow parameter": lambda mill: _from_output(
-        mill, {"workflow": "inner", "params": {"p": "{{ tasks.a.output }}"}}, DB, workflows=_inner(TEXT)
+    "parameter": lambda harness: harness.start_run(
+        {"a": job_with("{{ params.p }}")}, top={"params": TEXT}, params={"p": DB}
     ),
-    "event": lambda mill: _from_event(mill, TEXT),
+    "output": lambda harness: _from_output(harness, job_with("{{ tasks.a.output }}"), DB),
+    "two halves": lambda harness: _from_output(harness, job_with("secret:{{ tasks.a.output }}"), "//db"),
+    "whole env": lambda harness: _from_output(
+        harness, {"job": {"argv": ["true"], "env": "{{ tasks.a.output }}"}}, {"X": DB}
+    ),
+    "map item": lambda harness: _from_output(harness, job_with("{{ item }}", for_each="tasks.a.output"), [DB]),
+    "sub-workflow parameter": lambda harness: _from_output(
+        harness, {"workflow": "inner", "params": {"p": "{{ tasks.a.output }}"}}, DB, workflows=_inner(TEXT)
+    ),
+    "event": lambda harness: _from_event(harness, TEXT),
 }
 
 

@@ -51,8 +51,8 @@ def test_sanitizing_is_idempotent(subject: str, text: str) -> None:
 
 
 @given(ANY, ANY, st.booleans())
-def test_alert_round_trips_through_message(subject: str, text: str, over: bool) -> None:
-    alert = Alert(AlertKind.TASK_POISON, subject, text, resolved=over, excerpt=text, severity=Severity.INFO)
+def test_alert_round_trips_through_message(subject: str, text: str, resolved: bool) -> None:
+    alert = Alert(AlertKind.TASK_POISON, subject, text, resolved=resolved, excerpt=text, severity=Severity.INFO)
 
     assert decode(AlertMessage.KIND, encode(AlertMessage.from_alert(alert, AT)), AlertMessage).to_alert() == alert
 
@@ -150,6 +150,6 @@ def test_every_kind_has_info_and_unknown_kind_has_error_severity() -> None:
 
 def test_same_subject_and_kind_form_one_incident() -> None:
     raised = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
-    over = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
+    resolved = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 
-    assert raised.incident == over.incident != Alert(AlertKind.MEMBER_LEFT, "host-1", "").incident
+    assert raised.incident == resolved.incident != Alert(AlertKind.MEMBER_LEFT, "host-1", "").incident

@@ -28,9 +28,9 @@ RATES = st.floats(0, 1e6, allow_nan=False)
 
 @given(slots=NUMBERS, in_flight=st.integers(-5, 20_000), per_second=RATES)
 def test_credit_covers_free_slots_plus_prefetch_window(slots: int, in_flight: int, per_second: float) -> None:
-    given_now = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second).total
+    granted = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second).total
     maximum = slots + math.ceil(per_second * PREFETCH_WINDOW.total_seconds()) if slots else 0
-    assert given_now == max(0, maximum - in_flight) if slots else given_now == 0
+    assert granted == max(0, maximum - in_flight) if slots else granted == 0
 
 
 @given(slots=NUMBERS, in_flight=st.integers(-5, 20_000), per_second=RATES, few=st.sampled_from([0, 1, 7]))
@@ -55,22 +55,22 @@ DEMANDS = st.dictionaries(st.sampled_from("abcdef"), st.one_of(st.just(0), NUMBE
 
 @given(slots=NUMBERS, demands=DEMANDS)
 def test_shares_cover_all_slots_with_at_least_one_per_busy_scheduler(slots: int, demands: dict[str, int]) -> None:
-    given_now = divide_slots(slots, demands)
+    granted = divide_slots(slots, demands)
     busy = [name for name, wanted in demands.items() if wanted]
-    assert given_now.keys() == demands.keys()
-    assert all(given_now[name] >= min(1, slots) for name in busy)
-    assert all(given_now[name] == 0 for name in demands if name not in busy)
+    assert granted.keys() == demands.keys()
+    assert all(granted[name] >= min(1, slots) for name in busy)
+    assert all(granted[name] == 0 for name in demands if name not in busy)
     if busy:
-        assert slots <= sum(given_now.values()) <= slots + len(busy)
+        assert slots <= sum(granted.values()) <= slots + len(busy)
 
 
 @given(slots=NUMBERS, demands=DEMANDS)
 def test_shares_follow_demand(slots: int, demands: dict[str, int]) -> None:
-    given_now, wanted = divide_slots(slots, demands), sum(demands.values())
+    granted, wanted = divide_slots(slots, demands), sum(demands.values())
     for name, own in demands.items():
-        assert own == 0 or abs(given_now[name] - slots * own / wanted) <= 1
+        assert own == 0 or abs(granted[name] - slots * own / wanted) <= 1
     if wanted <= slots:
-        assert all(given_now[name] >= own for name, own in demands.items())
+        assert all(granted[name] >= own for name, own in demands.items())
 
 
 @given(slots=NUMBERS, own=st.integers(1, 10_000), others=st.sets(st.sampled_from("bcdef")))
@@ -95,20 +95,22 @@ def test_rate_converges_to_steady_value_and_decays() -> None:
     assert rate < 0.1
 
 
-def size_of(dispatches: int, workers: int, mean_us: int, *, are_known: bool = True) -> int:
+def size_of(dispatches: int, workers: int, mean_us: int, *, has_history: bool = True) -> int:
     return compute_batch_size(
-        dispatches=dispatches, workers=workers, mean=timedelta(microseconds=mean_us), has_history=are_known
+        dispatches=dispatches, workers=workers, mean=timedelta(microseconds=mean_us), has_history=has_history
     )
 
 
-@given(orders=NUMBERS, workers=st.integers(0, 1_000), mean_s=st.floats(0, 10), are_known=st.booleans())
-def test_batch_is_never_empty_or_oversized(orders: int, workers: int, mean_s: float, are_known: bool) -> None:
-    size = compute_batch_size(dispatches=orders, workers=workers, mean=timedelta(seconds=mean_s), has_history=are_known)
+@given(dispatches=NUMBERS, workers=st.integers(0, 1_000), mean_s=st.floats(0, 10), has_history=st.booleans())
+def test_batch_is_never_empty_or_oversized(dispatches: int, workers: int, mean_s: float, has_history: bool) -> None:
+    size = compute_batch_size(
+        dispatches=dispatches, workers=workers, mean=timedelta(seconds=mean_s), has_history=has_history
+    )
     assert 1 <= size <= MAX_BATCH_SIZE
     if timedelta(seconds=mean_s) > LONG_TASK_DURATION:
         assert size == 1
     elif size > 1:
-        assert math.ceil(orders / size) >= min(orders, max(workers, 1)) / 2  # Most workers get something to do.
+        assert math.ceil(dispatches / size) >= min(dispatches, max(workers, 1)) / 2  # Most workers get something to do.
         assert size * timedelta(seconds=mean_s) <= FREE_SOON_WINDOW
 
 
@@ -122,19 +124,23 @@ def test_calls_known_to_be_short_are_sent_in_one_message_per_worker() -> None:
 
 def test_other_calls_are_sent_in_two_messages_per_worker() -> None:
     assert (size_of(35, 1, 0), size_of(35, 1, 1_000), size_of(35, 4, 1_000)) == (17, 17, 4)
-    assert size_of(35, 1, 20, are_known=False) == 17
+    assert size_of(35, 1, 20, has_history=False) == 17
 
 
 def test_few_calls_of_unknown_duration_are_not_batched() -> None:
-    assert (size_of(9, 3, 0), size_of(12, 4, 50, are_known=False)) == (1, 1)
+    assert (size_of(9, 3, 0), size_of(12, 4, 50, has_history=False)) == (1, 1)
 
 
 @given(st.integers(1, 30), st.lists(st.tuples(st.integers(0, 12), st.integers(0, 12)), min_size=1, max_size=5))
-def test_each_free_slot_outside_strict_reserve_is_allocated_once(slots: int, told: list[tuple[int, int]]) -> None:
-    stakes = {str(n): ReserveAllocation(*one) for n, one in enumerate(told)}
-    more = sum(max(0, maximum - stakes[name].taken) for name, maximum in divide_strict_slots(slots, stakes).items())
-    free = max(0, slots - sum(taken for _, taken in told))
-    assert more == min(free, sum(max(0, share - taken) for share, taken in told))
+def test_each_free_slot_outside_strict_reserve_is_allocated_once(
+    slots: int, allocation_values: list[tuple[int, int]]
+) -> None:
+    allocations = {str(n): ReserveAllocation(*one) for n, one in enumerate(allocation_values)}
+    more = sum(
+        max(0, maximum - allocations[name].taken) for name, maximum in divide_strict_slots(slots, allocations).items()
+    )
+    free = max(0, slots - sum(taken for _, taken in allocation_values))
+    assert more == min(free, sum(max(0, share - taken) for share, taken in allocation_values))
 
 
 def test_schedulers_take_turns_only_while_task_is_larger_than_its_share() -> None:

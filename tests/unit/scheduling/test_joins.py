@@ -30,32 +30,34 @@ EDGES_READ = [
 """For every condition and final state, the actual edge verdict and that of the reference implementation."""
 
 
-def fates(how: JoinMode, verdicts: Sequence[EdgeVerdict]) -> Iterator[JoinDecision | None]:
+def iter_decisions(mode: JoinMode, verdicts: Sequence[EdgeVerdict]) -> Iterator[JoinDecision | None]:
     """Yield the join decision after each dependency finishes, in the order in which a scheduler would see them."""
     seen = EdgeVerdict(0)
     for left, verdict in reversed(list(enumerate(reversed(verdicts)))):
-        fate, seen = evaluate_join(how, seen, verdict, left)
-        yield fate
+        decision, seen = evaluate_join(mode, seen, verdict, left)
+        yield decision
 
 
-@pytest.mark.parametrize("how", JoinMode)
-def test_every_combination_of_three_dependencies_matches_reference(how: JoinMode) -> None:
+@pytest.mark.parametrize("mode", JoinMode)
+def test_every_combination_of_three_dependencies_matches_reference(mode: JoinMode) -> None:
     for needs in product(EDGES_READ, repeat=3):
-        decided = next(fate for fate in fates(how, [verdict for verdict, _ in needs]) if fate)
-        assert decided == reference_joins.evaluate_join(how, [read for _, read in needs]), needs
+        decided = next(decision for decision in iter_decisions(mode, [verdict for verdict, _ in needs]) if decision)
+        assert decided == reference_joins.evaluate_join(mode, [read for _, read in needs]), needs
 
 
-@pytest.mark.parametrize("how", JoinMode)
-def test_finish_order_of_dependencies_does_not_change_decision(how: JoinMode) -> None:
+@pytest.mark.parametrize("mode", JoinMode)
+def test_finish_order_of_dependencies_does_not_change_decision(mode: JoinMode) -> None:
     for verdicts in product(EdgeVerdict, repeat=3):
-        found = {next(fate for fate in fates(how, dispatch) if fate) for dispatch in permutations(verdicts)}
+        found = {
+            next(decision for decision in iter_decisions(mode, order) if decision) for order in permutations(verdicts)
+        }
         assert len(found) == 1
 
 
 def test_only_satisfied_any_and_broken_all_succeeded_joins_decide_early() -> None:
-    for how, verdicts in product(JoinMode, product(EdgeVerdict, repeat=3)):
-        earlier = [fate for fate in list(fates(how, verdicts))[:-1] if fate]
-        first = {JoinMode.ANY: EdgeVerdict.SATISFIED, JoinMode.ALL_SUCCEEDED: EdgeVerdict.BROKEN}.get(how)
+    for mode, verdicts in product(JoinMode, product(EdgeVerdict, repeat=3)):
+        earlier = [decision for decision in list(iter_decisions(mode, verdicts))[:-1] if decision]
+        first = {JoinMode.ANY: EdgeVerdict.SATISFIED, JoinMode.ALL_SUCCEEDED: EdgeVerdict.BROKEN}.get(mode)
         assert bool(earlier) == (first in verdicts[:-1])
 
 

@@ -19,18 +19,18 @@ from warrener.scheduling.limits import (
     parse_rate,
 )
 
-_PORTIONS = st.builds(LimitAllocation, *(st.integers(0, 20) for _ in range(5)))
+_ALLOCATIONS = st.builds(LimitAllocation, *(st.integers(0, 20) for _ in range(5)))
 
 
-@given(st.integers(0, 40), _PORTIONS, st.integers(0, 20), st.lists(_PORTIONS, max_size=4))
+@given(st.integers(0, 40), _ALLOCATIONS, st.integers(0, 20), st.lists(_ALLOCATIONS, max_size=4))
 def test_allocation_grows_only_into_unallocated_capacity(
-    most: int, own: LimitAllocation, kept: int, others: list[LimitAllocation]
+    maximum: int, own: LimitAllocation, retained: int, others: list[LimitAllocation]
 ) -> None:
-    kept = min(kept, own.size)
-    size, cap = compute_limit_share(most, own, kept, others)
-    assert size >= kept
+    retained = min(retained, own.size)
+    size, cap = compute_limit_share(maximum, own, retained, others)
+    assert size >= retained
     assert 0 <= cap <= size
-    assert size <= own.size or size + sum(one.size for one in others) <= most
+    assert size <= own.size or size + sum(one.size for one in others) <= maximum
 
 
 @pytest.mark.parametrize("maximum", [1, 3, 10])
@@ -38,19 +38,26 @@ def test_allocation_grows_only_into_unallocated_capacity(
 def test_every_scheduler_whose_task_fits_repeatedly_gets_turn(maximum: int, weights: tuple[int, ...]) -> None:
     """Each scheduler has an endless supply of tasks, and each task runs for one rebalancing round."""
     rng = Random(f"{maximum} {weights}")
-    able = [n for n, weight in enumerate(weights) if weight <= maximum]
-    portions, caps, turns = [LimitAllocation() for _ in weights], [0] * len(weights), [0] * len(weights)
+    eligible = [n for n, weight in enumerate(weights) if weight <= maximum]
+    allocations, caps, turns = [LimitAllocation() for _ in weights], [0] * len(weights), [0] * len(weights)
     for _ in range(100):
         for n, weight in rng.sample([*enumerate(weights)], len(weights)):
             used = caps[n] // weight * weight
-            own = LimitAllocation(portions[n].size, used, 50 * weight if n in able else 0, weight if n in able else 0,
-                          portions[n].starved_rounds)  # fmt: skip
-            size, caps[n] = compute_limit_share(maximum, own, used, [one for m, one in enumerate(portions) if m != n])
+            own = LimitAllocation(
+                allocations[n].size,
+                used,
+                50 * weight if n in eligible else 0,
+                weight if n in eligible else 0,
+                allocations[n].starved_rounds,
+            )
+            size, caps[n] = compute_limit_share(
+                maximum, own, used, [one for m, one in enumerate(allocations) if m != n]
+            )
             own = own._replace(size=size)
-            portions[n] = own._replace(starved_rounds=own.starved_rounds + 1 if own.is_starved else 0)
+            allocations[n] = own._replace(starved_rounds=own.starved_rounds + 1 if own.is_starved else 0)
             turns[n] += caps[n] >= weight
-        assert sum(one.size for one in portions) <= maximum
-    assert all(turns[n] > 5 for n in able), turns
+        assert sum(one.size for one in allocations) <= maximum
+    assert all(turns[n] > 5 for n in eligible), turns
 
 
 def test_limit_uses_round_trip_through_one_string() -> None:

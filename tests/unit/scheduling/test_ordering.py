@@ -34,7 +34,7 @@ def test_highest_priority_maps_to_top_level() -> None:
 
 def test_sort_key_orders_by_level_then_deadline_then_age_then_number() -> None:
     run, later = RunId("a" * 16), NOW + timedelta(hours=1)
-    turns = [
+    sort_keys = [
         TaskSortKey(0, later, later, 0, later, run, 9),
         TaskSortKey(1, NOW, later, 0, later, run, 0),
         TaskSortKey(1, later, NOW, 0, later, run, 8),
@@ -43,7 +43,7 @@ def test_sort_key_orders_by_level_then_deadline_then_age_then_number() -> None:
         TaskSortKey(1, later, later, -20, later, run, 1),
         TaskSortKey(1, later, later, -20, later, run, 2),
     ]
-    assert sorted({*turns}) == turns
+    assert sorted({*sort_keys}) == sort_keys
 
 
 @given(PRIORITIES, WAITS)
@@ -54,10 +54,10 @@ def test_aging_raises_level_stepwise_by_at_most_two(priority: int, waited: timed
 
 @given(st.sets(st.integers(0, 9), min_size=2), st.integers(0, 400))
 def test_every_waiting_priority_gets_minimum_share_of_starts(waiting: set[int], first: int) -> None:
-    floor, starts = StarvationGuard(), []
+    guard, starts = StarvationGuard(), []
     for _ in range(first + 400):
-        owed = floor.get_owed_priority(waiting, max(waiting), 20)
-        floor = floor.record_start(owed, 20)
+        owed = guard.get_owed_priority(waiting, max(waiting), 20)
+        guard = guard.record_start(owed, 20)
         starts.append(max(waiting) if owed is None else owed)
     counts = Counter(starts[first:])
     assert counts[min(waiting)] == 20

@@ -141,8 +141,8 @@ GROWING = st.floats(1.001, 100).map(lambda factor: f"{factor:.3f}x")
 
 
 @given(GROWING, st.floats(1, 1e6), st.floats(1, 1e7), st.integers(0, 100))
-def test_timeout_grows_with_each_attempt_until_maximum(factor, first, most, times):
-    grow = ResourceGrowth.model_validate({"timeout": factor, "max": most})
+def test_timeout_grows_with_each_attempt_until_maximum(factor, first, maximum, times):
+    grow = ResourceGrowth.model_validate({"timeout": factor, "max": maximum})
     before, now = (grow.compute_amount("timeout", first, n) for n in (times, times + 1))
     if before is None or before >= grow.max.timeout.total_seconds():
         assert now is None

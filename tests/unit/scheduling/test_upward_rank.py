@@ -50,7 +50,7 @@ def test_diamond_is_ranked_by_its_longer_branch() -> None:
 def test_deep_and_wide_graph_is_ranked_in_linear_time() -> None:
     layers, wide = 100, 30
     needs = [list(range((n // wide - 1) * wide, n // wide * wide)) if n >= wide else [] for n in range(layers * wide)]
-    begun = time.process_time()
+    started_s = time.process_time()
     ranks = compute_upward_ranks(needs, [1.0] * len(needs))
-    assert time.process_time() - begun < 5  # The graph has about 90,000 edges but 30^99 paths.
+    assert time.process_time() - started_s < 5  # The graph has about 90,000 edges but 30^99 paths.
     assert ranks[0] == layers

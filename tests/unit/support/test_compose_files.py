@@ -22,7 +22,7 @@ from warrener_services.cli.settings_reference import ALL_SETTINGS
 ROOT = Path(__file__).parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
-LASTING = {name: service for name, service in SERVICES.items() if "profiles" not in service}
+LONG_RUNNING_SERVICES = {name: service for name, service in SERVICES.items() if "profiles" not in service}
 DOCKERFILE = (ROOT / "services/Dockerfile").read_text()
 WORKERS = [name for name in SERVICES if name.startswith(("env-setup", "data-staging", "job-submission"))]
 
@@ -34,7 +34,7 @@ def test_stack_has_every_service_and_two_of_each_scheduler_and_worker() -> None:
     )
 
 
-@pytest.mark.parametrize("name", LASTING)
+@pytest.mark.parametrize("name", LONG_RUNNING_SERVICES)
 def test_every_service_has_health_check_limits_and_restart_policy(name: str) -> None:
     service = SERVICES[name]
     assert service["healthcheck"]["test"][0] == "CMD"
@@ -116,7 +116,7 @@ def test_file_uses_only_keys_supported_by_compose_v1_and_v2() -> None:
 
 def test_image_is_built_once_before_services_that_use_it() -> None:
     assert [name for name, service in SERVICES.items() if "build" in service] == ["mail"]
-    for name, service in LASTING.items():
+    for name, service in LONG_RUNNING_SERVICES.items():
         if service["image"].startswith("warrener") and name != "mail":
             assert "mail" in service["depends_on"], name
 

@@ -16,7 +16,7 @@ from warrener.targets.base import Job
 pytestmark = pytest.mark.usefixtures("wrong_clock")
 
 
-def left_long_ago(directory: Path) -> Path:
+def make_abandoned_dir(directory: Path) -> Path:
     directory.mkdir()
     (directory / "spec").touch()
     os.utime(directory, (directory.stat().st_mtime - 86_400,) * 2)
@@ -37,7 +37,7 @@ def test_directory_being_created_is_not_cleaned_up(tmp_path: Path, monkeypatch: 
 
 @pytest.mark.parametrize("name", [".new-1", ".old-1"])
 def test_unfinished_directory_of_dead_worker_is_removed(tmp_path: Path, name: str) -> None:
-    left_long_ago(tmp_path / name)
+    make_abandoned_dir(tmp_path / name)
     assert not list(iter_attempts(tmp_path))
     assert not list(tmp_path.iterdir())
 
@@ -45,7 +45,7 @@ def test_unfinished_directory_of_dead_worker_is_removed(tmp_path: Path, name: st
 def test_stalled_worker_cannot_publish_partly_removed_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    new, unlink = left_long_ago(tmp_path / ".new-1"), os.unlink
+    new, unlink = make_abandoned_dir(tmp_path / ".new-1"), os.unlink
     could_publish = []
 
     def watched(*what: Any, **where: Any) -> None:

@@ -12,13 +12,13 @@ from warrener.targets.base import OutputChunk
 from warrener.targets.output_reader import LocalOutputReader
 
 
-class Counted(list[int]):
+class CountingList(list[int]):
     """A list that counts how often it is iterated."""
 
     passes = 0
 
     def __iter__(self) -> Iterator[int]:
-        Counted.passes += 1
+        CountingList.passes += 1
         return super().__iter__()
 
 
@@ -28,21 +28,21 @@ def crowded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalOutputReade
         (tmp_path / f"log.{number}").write_bytes(b"0 0\n")
     (tmp_path / "log.100").write_bytes(b"0 0\no\0\0\0\2hi")
     numbers = output_reader._list_file_numbers
-    monkeypatch.setattr(output_reader, "_list_file_numbers", lambda directory: Counted(numbers(directory)))
-    monkeypatch.setattr(Counted, "passes", 0)
+    monkeypatch.setattr(output_reader, "_list_file_numbers", lambda directory: CountingList(numbers(directory)))
+    monkeypatch.setattr(CountingList, "passes", 0)
     return LocalOutputReader(tmp_path)
 
 
 def test_many_files_are_scanned_in_one_pass(crowded: LocalOutputReader) -> None:
     assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
-    assert Counted.passes == 1
+    assert CountingList.passes == 1
 
 
 def test_skip_to_tail_skips_files_while_enough_output_remains(crowded: LocalOutputReader) -> None:
     crowded.skip_to_tail(11)
     assert crowded._file_number == 99
     assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
-    assert Counted.passes == 2
+    assert CountingList.passes == 2
 
 
 def test_file_first_seen_while_empty_is_not_skipped(tmp_path: Path) -> None:

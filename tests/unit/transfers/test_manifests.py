@@ -83,7 +83,7 @@ async def test_percent_encoded_star_is_literal() -> None:
     ],
 )
 async def test_unsafe_names_and_special_files_are_rejected(seen: DirectoryEntry, text: str) -> None:
-    async def odd(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+    async def odd(_path: str, _maximum: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry("good", "file", 1, 0), seen]
 
     with pytest.raises(TaskFailedError, match=text) as failed:
@@ -95,10 +95,10 @@ async def test_listing_stops_at_limits_on_entries_and_depth() -> None:
     async def many(_path: str, maximum: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry(f"f{number}", "file", 1, 0) for number in range(maximum)]
 
-    async def long(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+    async def long(_path: str, _maximum: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry("x" * 1_000_000, "file", 1, 0)] * 20
 
-    async def deep(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+    async def deep(_path: str, _maximum: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry("d", "directory", 0, 0)]
 
     for endless, text in (
@@ -111,7 +111,7 @@ async def test_listing_stops_at_limits_on_entries_and_depth() -> None:
 
 
 async def test_name_may_contain_non_ascii_characters() -> None:
-    async def own(_path: str, _most: int) -> Sequence[DirectoryEntry]:
+    async def own(_path: str, _maximum: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry("日本　語 été\u202f9.png", "file", 1, 0)]
 
     (file,) = await list_matching_files(own, "data/")

@@ -25,12 +25,12 @@ async def test_retry_waits_for_thread_of_previous_attempt(
     tmp_path: Path, stopped_by: str, is_coroutine: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.05)
-    worker, gate, begun = Worker("app"), threading.Event(), []
+    worker, gate, started = Worker("app"), threading.Event(), []
 
     def blocks() -> int:
-        begun.append(threading.get_ident())
+        started.append(threading.get_ident())
         assert gate.wait(60)
-        return len(begun)
+        return len(started)
 
     async def blocks_its_loop() -> int:
         return blocks()
@@ -49,7 +49,7 @@ async def test_retry_waits_for_thread_of_previous_attempt(
         await owner.send_dispatches(first, task_queue="call.app", claim=stopped_by == "cancel")
         if stopped_by == "cancel":
             await owner.grant(await owner.next_claims())
-            await wait_until(lambda: begun)
+            await wait_until(lambda: started)
             await owner.stop(first, "cancelled")
         report = await owner.next_report()
         assert "the thread cannot be stopped" in report.message
@@ -60,7 +60,7 @@ async def test_retry_waits_for_thread_of_previous_attempt(
         await owner.send_dispatches(again, task_queue="call.app", claim=False)
         await owner.send_dispatches(other, task_queue="call.app", claim=False)
         assert (await owner.next_report()).n == 1
-        assert len(begun) == 1
+        assert len(started) == 1
         gate.set()
         claims = await owner.next_claims()
         assert [claim.attempt for claim in claims.claims] == [2]

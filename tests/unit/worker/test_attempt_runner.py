@@ -26,19 +26,19 @@ class BlockingExecutor:
     kind = TaskKind.JOB
 
     def __init__(self) -> None:
-        self.begun = 0
-        self.ended_for: str | None = None
+        self.start_count = 0
+        self.stop_reason: str | None = None
 
     async def execute(self, assignment: Assignment) -> Any:
-        self.begun += 1
+        self.start_count += 1
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
-            self.ended_for = assignment.stop_reason
+            self.stop_reason = assignment.stop_reason
             raise
 
 
-def a_work(*, recovered: bool) -> ActiveAttempt:
+def make_attempt(*, recovered: bool) -> ActiveAttempt:
     dispatch = Dispatch.model_validate(
         {"run": "0" * 16, "n": 0, "attempt": 1, "task_name": "t", "workflow": "w", "task_kind": "job", "body": {}}
     )
@@ -49,20 +49,20 @@ def a_work(*, recovered: bool) -> ActiveAttempt:
 
 
 async def test_attempt_stopped_before_start_is_never_executed():
-    executor, work = BlockingExecutor(), a_work(recovered=False)
+    executor, work = BlockingExecutor(), make_attempt(recovered=False)
     work.stop("cancelled")
     await AttemptRunner(executor).execute(work)
-    assert executor.begun == 0
+    assert executor.start_count == 0
     assert work.result is not None
     assert work.result.outcome is AttemptOutcome.CANCELLED
 
 
 @pytest.mark.parametrize("reason", ["cancelled", "revoked"])
 async def test_recovered_attempt_stopped_before_reattach_is_still_terminated(reason):
-    executor, work = BlockingExecutor(), a_work(recovered=True)
+    executor, work = BlockingExecutor(), make_attempt(recovered=True)
     work.stop(reason)
     await AttemptRunner(executor).execute(work)
-    assert (executor.begun, executor.ended_for) == (1, reason)
+    assert (executor.start_count, executor.stop_reason) == (1, reason)
     assert (work.result is None) == (reason == "revoked")
 
 
@@ -75,7 +75,7 @@ def test_timeout_excludes_time_queued_at_target():
             await super().execute(assignment)
 
     async def perform() -> None:
-        work = a_work(recovered=False)
+        work = make_attempt(recovered=False)
         work.assignment.dispatch = work.dispatch.model_copy(update={"timeout_s": 10.0})
         await AttemptRunner(Queue()).execute(work)
         assert work.result is not None
@@ -110,7 +110,7 @@ def _recurse() -> None:
     _recurse()
 
 
-RAISED: list[Any] = [
+EXCEPTIONS: list[Any] = [
     Panic("called unwrap on None"), SystemExit(3), KeyboardInterrupt(), GeneratorExit(), asyncio.CancelledError(),
     UnprintableError(), EndlessError(), StopIteration(), StopAsyncIteration(), MemoryError(), Panic(lambda: None),
     BaseExceptionGroup("many", [Panic("one"), ValueError("two")]),
@@ -132,9 +132,9 @@ class RaisingExecutor:
 
 
 @pytest.mark.parametrize("waits", [False, True])
-@pytest.mark.parametrize("raised", RAISED, ids=lambda error: type(error).__name__)
+@pytest.mark.parametrize("raised", EXCEPTIONS, ids=lambda error: type(error).__name__)
 async def test_any_exception_fails_only_the_attempt(raised, waits):
-    executor, work = RaisingExecutor(raised), a_work(recovered=False)
+    executor, work = RaisingExecutor(raised), make_attempt(recovered=False)
     if waits:
         await asyncio.sleep(0)
     await AttemptRunner(executor, lambda: False).execute(work)
@@ -144,7 +144,7 @@ async def test_any_exception_fails_only_the_attempt(raised, waits):
 
 
 async def test_output_that_raises_during_serialization_fails_attempt():
-    work = a_work(recovered=False)
+    work = make_attempt(recovered=False)
     await AttemptRunner(RaisingExecutor(Odd(a=1)), lambda: False).execute(work)
     assert work.result is not None
     assert work.result.cause == "error"
@@ -160,7 +160,7 @@ async def test_function_cancelling_own_task_does_not_affect_next_attempt(waits):
             if waits:
                 await asyncio.sleep(0)
 
-    first, second = a_work(recovered=False), a_work(recovered=False)
+    first, second = make_attempt(recovered=False), make_attempt(recovered=False)
     await AttemptRunner(Cancelling(None), lambda: False).execute(first)
     await AttemptRunner(RaisingExecutor(7), lambda: False).execute(second)
     assert first.result is not None
@@ -170,7 +170,7 @@ async def test_function_cancelling_own_task_does_not_affect_next_attempt(waits):
 
 
 async def test_worker_shutdown_leaves_attempt_unfinished():
-    work = a_work(recovered=False)
+    work = make_attempt(recovered=False)
     task = asyncio.create_task(AttemptRunner(BlockingExecutor(), lambda: True).execute(work))
     await asyncio.sleep(0)
     task.cancel()

@@ -40,25 +40,27 @@ class CuttableFailoverStore(FailoverLeaseDirectory):
         return await super().write_active_record(payload)
 
 
-def make_failover(way: FailoverLeaseDirectory, host: str = "one", lease_s: float = LEASE_S) -> FailoverCoordinator:
-    return FailoverCoordinator(way, SystemClock(), name="hpc", host=host, lease_s=lease_s)
+def make_failover(
+    lease_dir: FailoverLeaseDirectory, host: str = "one", lease_s: float = LEASE_S
+) -> FailoverCoordinator:
+    return FailoverCoordinator(lease_dir, SystemClock(), name="hpc", host=host, lease_s=lease_s)
 
 
 @asynccontextmanager
-async def standing_by(
-    way: FailoverLeaseDirectory, host: str = "two"
+async def run_standby(
+    lease_dir: FailoverLeaseDirectory, host: str = "two"
 ) -> AsyncIterator[tuple[FailoverCoordinator, asyncio.Event]]:
     """Start a standby worker, and yield it with an event that is set when it becomes active."""
-    other, has_it = make_failover(way, host), asyncio.Event()
+    other, became_active = make_failover(lease_dir, host), asyncio.Event()
 
     async def hold() -> None:
         async with other.hold_active_role():
-            has_it.set()
+            became_active.set()
             await asyncio.Event().wait()
 
     holding = asyncio.create_task(hold())
     try:
-        yield other, has_it
+        yield other, became_active
     finally:
         holding.cancel()
         await asyncio.wait({holding})
@@ -68,31 +70,34 @@ async def test_standby_waits_for_active_worker_and_role_is_free_immediately_afte
     first = make_failover(CuttableFailoverStore(tmp_path / "hpc"), lease_s=30)
     # This is a third of the lease, so the test fails if anything waits for the lease to expire.
     async with asyncio.timeout(10):
-        async with first.hold_active_role(), standing_by(FailoverLeaseDirectory(tmp_path / "hpc")) as (_, has_it):
+        async with (
+            first.hold_active_role(),
+            run_standby(FailoverLeaseDirectory(tmp_path / "hpc")) as (_, became_active),
+        ):
             await wait_until(lambda: list((tmp_path / "hpc" / "standbys").glob("two")))
             await first._renew()
             assert first.get_standby_hosts() == ["two"]
             assert first.has_valid_lease()
-            assert not has_it.is_set()
+            assert not became_active.is_set()
         async with make_failover(FailoverLeaseDirectory(tmp_path / "hpc")).hold_active_role():
             pass
 
 
 async def test_disconnected_worker_loses_lease_before_standby_takes_over(tmp_path: Path) -> None:
-    way, lost = CuttableFailoverStore(tmp_path / "hpc"), []
-    first = make_failover(way)
+    lease_dir, lost = CuttableFailoverStore(tmp_path / "hpc"), []
+    first = make_failover(lease_dir)
 
     async def fall_silent() -> None:
         async with (
             first.hold_active_role(lambda: lost.append("its name")),
-            standing_by(FailoverLeaseDirectory(tmp_path / "hpc")) as (other, has_it),
+            run_standby(FailoverLeaseDirectory(tmp_path / "hpc")) as (other, became_active),
         ):
-            way.open.clear()
+            lease_dir.open.clear()
             await wait_until(lambda: not first.has_valid_lease())
-            assert not has_it.is_set()
-            await has_it.wait()
+            assert not became_active.is_set()
+            await became_active.wait()
             await wait_until(other.has_valid_lease)
-            way.open.set()
+            lease_dir.open.set()
             await asyncio.Event().wait()
 
     with pytest.raises(FencedError, match="another worker named hpc has taken over this worker's jobs"):
@@ -118,8 +123,8 @@ async def test_new_active_worker_inherits_tokens_of_previous_instances(tmp_path:
 
 
 async def test_exited_process_on_same_host_is_detected(tmp_path: Path) -> None:
-    way = FailoverLeaseDirectory(tmp_path / "hpc")
-    one = make_failover(way, lease_s=30)
+    lease_dir = FailoverLeaseDirectory(tmp_path / "hpc")
+    one = make_failover(lease_dir, lease_s=30)
     dead = subprocess.Popen([sys.executable, "-c", ""])
     dead.wait()
     async with one.hold_active_role():
@@ -134,26 +139,26 @@ async def test_active_worker_keeps_heartbeating_on_full_disk(tmp_path: Path, mon
     def refuse(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    way = FailoverLeaseDirectory(tmp_path / "hpc")
-    async with make_failover(way, lease_s=30).hold_active_role():
-        await wait_until(way.heartbeat_file.exists)
+    lease_dir = FailoverLeaseDirectory(tmp_path / "hpc")
+    async with make_failover(lease_dir, lease_s=30).hold_active_role():
+        await wait_until(lease_dir.heartbeat_file.exists)
         with monkeypatch.context() as patch:
             patch.setattr(failover, "write_atomically", refuse)
             patch.setattr(Path, "mkdir", refuse)
-            before = await way.read_active_record("two")
-            await way.write_active_record("more")
-            after = await way.read_active_record("two")
-            assert not way.is_fenced()
+            before = await lease_dir.read_active_record("two")
+            await lease_dir.write_active_record("more")
+            after = await lease_dir.read_active_record("two")
+            assert not lease_dir.is_fenced()
         assert before.payload != after.payload
         assert ActiveWorkerState.parse(before.payload) == ActiveWorkerState.parse(after.payload)
         assert ActiveWorkerState.parse(after.payload).token == 1
 
 
 async def test_only_one_of_many_workers_acquires_each_token(tmp_path: Path) -> None:
-    ways = [FailoverLeaseDirectory(tmp_path / "hpc") for _ in range(20)]
+    lease_dirs = [FailoverLeaseDirectory(tmp_path / "hpc") for _ in range(20)]
     for token in range(1, 6):
-        assert sum(await asyncio.gather(*(way.acquire(token) for way in ways))) == 1
-        assert sum(not way.is_fenced() for way in ways if way.token) == 1
+        assert sum(await asyncio.gather(*(lease_dir.acquire(token) for lease_dir in lease_dirs))) == 1
+        assert sum(not lease_dir.is_fenced() for lease_dir in lease_dirs if lease_dir.token) == 1
 
 
 def test_unreadable_record_does_not_count_as_exited(tmp_path: Path) -> None:
@@ -176,10 +181,10 @@ async def test_files_planted_by_job_do_not_prevent_becoming_active(args: str, tm
 
 
 async def test_standby_host_list_is_bounded_and_skips_invalid_names(tmp_path: Path) -> None:
-    beside = tmp_path / "standbys"
-    beside.mkdir()
+    standby_dir = tmp_path / "standbys"
+    standby_dir.mkdir()
     for name in (*(f"host-{n}" for n in range(150)), "x" * 250, "no\udcfftext"):
-        (beside / name).touch()
+        (standby_dir / name).touch()
     one = make_failover(FailoverLeaseDirectory(tmp_path))
     async with asyncio.timeout(20), one.hold_active_role():
         await wait_until(one.has_valid_lease)
@@ -189,12 +194,12 @@ async def test_standby_host_list_is_bounded_and_skips_invalid_names(tmp_path: Pa
 
 
 async def test_concurrent_callers_share_fencing_check_but_not_earlier_one(tmp_path: Path) -> None:
-    polls, goes_on = [], threading.Event()
+    polls, proceed = [], threading.Event()
 
     class Slow(FailoverLeaseDirectory):
         def is_fenced(self) -> bool:
             polls.append(is_fenced := super().is_fenced())
-            goes_on.wait(30)
+            proceed.wait(30)
             return is_fenced
 
     first = Slow(tmp_path)
@@ -204,5 +209,5 @@ async def test_concurrent_callers_share_fencing_check_but_not_earlier_one(tmp_pa
     assert await FailoverLeaseDirectory(tmp_path).acquire(2)
     late = asyncio.gather(*(first.is_fenced_now() for _ in range(3)))
     await asyncio.sleep(0)
-    goes_on.set()
+    proceed.set()
     assert (await earlier, await late, polls) == ([False] * 3, [True] * 3, [False, True])

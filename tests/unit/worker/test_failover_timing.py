@@ -14,7 +14,7 @@ LEASE = 30_000
 """The lease duration. All times in this module are in milliseconds."""
 
 delays = st.integers(0, 100_000) | st.integers(0, 20)
-ways = st.tuples(delays, delays)
+round_trips = st.tuples(delays, delays)
 """The network delays of a request and of its response."""
 
 
@@ -29,44 +29,46 @@ def make_renewals(pauses: list[tuple[int, int, int]]) -> list[Renewal]:
     Each tuple holds the pause since the previous response, the request delay and the response delay.
     """
     renewals, now = [], 0
-    for pause, there, back in pauses:
-        renewals.append(Renewal(now + pause, now + pause + there))
-        now = renewals[-1].arrived + back
+    for pause, request_ms, response_ms in pauses:
+        renewals.append(Renewal(now + pause, now + pause + request_ms))
+        now = renewals[-1].arrived + response_ms
     return renewals
 
 
-def taken_over(renewals: list[Renewal], first: int, polls: list[tuple[int, int]]) -> tuple[int, int]:
+def simulate_takeover(renewals: list[Renewal], first: int, polls: list[tuple[int, int]]) -> tuple[int, int]:
     """Return when a standby takes the lease from the worker with these renewals, and when it becomes active."""
-    silence, now = FailoverDetector(), first
-    for there, back in chain(polls, repeat((0, 0))):
-        received = sum(renewal.arrived <= now + there for renewal in renewals)
-        now += there + back
-        silence = silence.observe(received)
-        if silence.is_expired:
+    detector, now = FailoverDetector(), first
+    for request_ms, response_ms in chain(polls, repeat((0, 0))):
+        received = sum(renewal.arrived <= now + request_ms for renewal in renewals)
+        now += request_ms + response_ms
+        detector = detector.observe(received)
+        if detector.is_expired:
             break
         now += int(get_poll_interval_s(LEASE))
-    taken = now + there
+    taken = now + request_ms
     is_late = sum(renewal.arrived <= taken for renewal in renewals) != received
-    return taken, taken + back + (int(get_active_period_s(LEASE)) if is_late else 0)
+    return taken, taken + response_ms + (int(get_active_period_s(LEASE)) if is_late else 0)
 
 
-@given(st.lists(st.tuples(st.integers(0, 40_000), delays, delays), max_size=30), delays, st.lists(ways, max_size=30))
+@given(
+    st.lists(st.tuples(st.integers(0, 40_000), delays, delays), max_size=30), delays, st.lists(round_trips, max_size=30)
+)
 def test_standby_becomes_active_only_after_previous_worker_has_stopped(
-    pauses: list[tuple[int, int, int]], first: int, looks: list[tuple[int, int]]
+    pauses: list[tuple[int, int, int]], first: int, polls: list[tuple[int, int]]
 ) -> None:
     renewals = make_renewals(pauses)
-    taken, begins = taken_over(renewals, first, looks)
+    taken, begins = simulate_takeover(renewals, first, polls)
     accepted = [renewal.sent for renewal in renewals if renewal.arrived <= taken]
-    assert all(begins - text >= get_active_period_s(LEASE) for text in accepted)
+    assert all(begins - sent_ms >= get_active_period_s(LEASE) for sent_ms in accepted)
 
 
 @given(st.integers(0, 1000))
-def test_worker_that_keeps_renewing_is_not_replaced(looks: int) -> None:
-    silence = FailoverDetector()
-    for count in range(looks):
-        silence = silence.observe(count)
-        assert not silence.is_expired
+def test_worker_that_keeps_renewing_is_not_replaced(polls: int) -> None:
+    detector = FailoverDetector()
+    for count in range(polls):
+        detector = detector.observe(count)
+        assert not detector.is_expired
 
 
 def test_silent_worker_is_replaced_after_its_lease() -> None:
-    assert taken_over([Renewal(0, 0)], 1, []) == (1 + LEASE, 1 + LEASE)
+    assert simulate_takeover([Renewal(0, 0)], 1, []) == (1 + LEASE, 1 + LEASE)

@@ -23,23 +23,23 @@ from warrener.worker.results import (
 )
 
 
-def travelled(ending: AttemptResult) -> Any:
+def round_trip(result: AttemptResult) -> Any:
     """Encode and decode a result, and return the report that the scheduler would receive."""
-    report = ending.to_report(FakeScheduler().make_dispatch().ref, "0" * 32)
+    report = result.to_report(FakeScheduler().make_dispatch().ref, "0" * 32)
     raw = encode(ReportBatch(worker="w1", instance_id="b", reports=[report]))  # type: ignore[arg-type]
-    assert len(raw) <= ending.size_bytes + 200
+    assert len(raw) <= result.size_bytes + 200
     return decode(ReportBatch.KIND, raw, ReportBatch).reports[0]
 
 
 def test_failed_job_step_is_cause_in_report() -> None:
-    report = travelled(build_failure_from_error(TaskFailedError(FailureCause.AFTER, "no", exit_code=4), 1.0))
+    report = round_trip(build_failure_from_error(TaskFailedError(FailureCause.AFTER, "no", exit_code=4), 1.0))
     assert (report.cause, report.exit_code) == (FailureCause.AFTER, 4)
 
 
 def test_exit_summary_is_included_on_success_and_failure() -> None:
     failed = build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it exited\nlast line", exit_code=3), 1.0)
-    assert travelled(add_exit_summary(build_success(1, 1.0), "main exit 3")).message == "main exit 3"
-    assert travelled(add_exit_summary(failed, "main exit 3")).message == "it exited; main exit 3\nlast line"
+    assert round_trip(add_exit_summary(build_success(1, 1.0), "main exit 3")).message == "main exit 3"
+    assert round_trip(add_exit_summary(failed, "main exit 3")).message == "it exited; main exit 3\nlast line"
 
 
 def nested(depth: int) -> Any:
@@ -58,7 +58,7 @@ json_values = st.recursive(
 
 @given(json_values)
 def test_any_json_output_round_trips(value: Any) -> None:
-    report = travelled(build_success(value, 1.0))
+    report = round_trip(build_success(value, 1.0))
     assert report.outcome is AttemptOutcome.SUCCEEDED
     assert report.output == value
 
@@ -69,7 +69,7 @@ def test_any_json_output_round_trips(value: Any) -> None:
     ids=lambda value: type(value).__name__,
 )
 def test_non_json_output_fails_attempt_with_reason(value: Any) -> None:
-    report = travelled(build_success(value, 1.0))
+    report = round_trip(build_success(value, 1.0))
     if value == nested(150):
         assert report.output == value
         return
@@ -79,22 +79,22 @@ def test_non_json_output_fails_attempt_with_reason(value: Any) -> None:
 
 @pytest.mark.parametrize("value", [{1: "a", "1": "b"}, [{"x": {None: 1, "null": 2}}], {True: 1, "true": 2}])
 def test_keys_that_collide_in_json_fail_attempt(value: Any) -> None:
-    report = travelled(build_success(value, 1.0))
+    report = round_trip(build_success(value, 1.0))
     assert (report.outcome, report.cause) == (AttemptOutcome.FAILED, FailureCause.ERROR)
     assert "two keys that are identical in JSON" in report.message
 
 
 def test_non_string_keys_are_converted_to_strings() -> None:
-    assert travelled(build_success({1: "a", None: "b"}, 0)).output == {"1": "a", "null": "b"}
+    assert round_trip(build_success({1: "a", None: "b"}, 0)).output == {"1": "a", "null": "b"}
 
 
 def test_tuples_are_converted_to_lists() -> None:
-    assert travelled(build_success((1, (2, 3)), 0)).output == [1, [2, 3]]
+    assert round_trip(build_success((1, (2, 3)), 0)).output == [1, [2, 3]]
 
 
 @given(st.text(st.characters(codec=None), max_size=50).map(lambda text: text * 500))
 def test_failure_message_is_sanitized_and_truncated(text: str) -> None:
-    report = travelled(build_failure_from_error(TaskFailedError(FailureCause.ENV, text, exit_code=2), 1.0))
+    report = round_trip(build_failure_from_error(TaskFailedError(FailureCause.ENV, text, exit_code=2), 1.0))
     assert (report.cause, report.exit_code) == (FailureCause.ENV, 2)
     assert len(report.message) <= MAX_MESSAGE_CHARS
     assert "\0" not in report.message
@@ -108,7 +108,7 @@ def test_long_traceback_keeps_exception_and_last_frame() -> None:
 
     with pytest.raises(ValueError) as caught:
         deep(200)
-    report = travelled(build_failure_from_error(caught.value, 1.0))
+    report = round_trip(build_failure_from_error(caught.value, 1.0))
     assert report.message.startswith("ValueError: xxx")
     assert "raise ValueError" in report.message
     assert len(report.message) <= MAX_MESSAGE_CHARS
@@ -133,11 +133,11 @@ def test_report_includes_resource_usage_and_progress() -> None:
     request = RequestedResources(cpus=0.1, memory_bytes=2**50, gpus=9, disk_bytes=2**50)
     used = ResourceUsage(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, requested=request)
     progress = ProgressReport(fraction=1 / 3, message="\U0001f407" * 100, remaining_s=1 / 3)
-    report = travelled(add_usage(build_success(None, 1.0), used, progress))
+    report = round_trip(add_usage(build_success(None, 1.0), used, progress))
     assert (report.usage, report.progress) == (used, progress)
 
 
 @pytest.mark.parametrize(("code", "reported"), [(-9, -9), (2**40, None), ("1", None)])
 def test_invalid_exit_code_is_omitted(code: Any, reported: int | None) -> None:
-    report = travelled(build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it failed", exit_code=code), 1.0))
+    report = round_trip(build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it failed", exit_code=code), 1.0))
     assert report.exit_code == reported

@@ -23,7 +23,7 @@ from warrener.fs.site import SiteLayout
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
-async def _end_as_in_3_11_2(self: asyncio.Timeout, kind: type[BaseException] | None, *_: object) -> None:
+async def _exit_timeout_as_in_3_11_2(self: asyncio.Timeout, kind: type[BaseException] | None, *_: object) -> None:
     """Exit an `asyncio.Timeout` as Python 3.11.2 (Debian 12) does, which ignores earlier cancellations of the task."""
     if self._timeout_handler is not None:
         self._timeout_handler.cancel()
@@ -39,7 +39,7 @@ async def _end_as_in_3_11_2(self: asyncio.Timeout, kind: type[BaseException] | N
 def test_cancelled_worker_sends_final_heartbeat_even_if_grace_period_expires(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(asyncio.Timeout, "__aexit__", _end_as_in_3_11_2)
+    monkeypatch.setattr(asyncio.Timeout, "__aexit__", _exit_timeout_as_in_3_11_2)
 
     async def main() -> None:
         owner, executor = FakeScheduler(), ScriptedExecutor(TaskKind.ENV)

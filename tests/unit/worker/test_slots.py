@@ -11,9 +11,11 @@ from warrener.worker.slots import SlotPool
 
 
 def offer(pool: SlotPool, owner: FakeScheduler, numbers: range, **fields: Any) -> DispatchDelivery:
-    bundle = DispatchDelivery(cast("Any", None), cast("Any", None), report_shard=0, direct=True, remaining=len(numbers))
-    pool.enqueue(bundle, [owner.make_dispatch(n, kind=TaskKind.CALL, app="app", **fields) for n in numbers])
-    return bundle
+    delivery = DispatchDelivery(
+        cast("Any", None), cast("Any", None), report_shard=0, direct=True, remaining=len(numbers)
+    )
+    pool.enqueue(delivery, [owner.make_dispatch(n, kind=TaskKind.CALL, app="app", **fields) for n in numbers])
+    return delivery
 
 
 def test_pool_has_capacity_while_slots_exceed_waiting_dispatches() -> None:
@@ -23,9 +25,9 @@ def test_pool_has_capacity_while_slots_exceed_waiting_dispatches() -> None:
     assert slots.has_capacity.is_set()
     offer(slots, owner, range(3, 4))
     assert not slots.has_capacity.is_set()
-    begun = [slots.take_next(lambda _: False) for _ in range(4)]
+    started = [slots.take_next(lambda _: False) for _ in range(4)]
     assert not slots.has_capacity.is_set()
-    for item in begun:
+    for item in started:
         assert item is not None
         slots.release(item.dispatch)
     assert slots.has_capacity.is_set()

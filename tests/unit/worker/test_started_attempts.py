@@ -9,16 +9,16 @@ RUN = RunId("0" * 16)
 
 
 def test_most_recent_attempts_are_kept_and_older_ones_evicted() -> None:
-    begun = RecentAttemptSet()
+    recent = RecentAttemptSet()
     for n in range(3 * MAX_RECENT_ATTEMPTS):
-        begun.add(AttemptRef(RUN, n, 1), 0.0)
-    assert all(AttemptRef(RUN, n, 1) in begun for n in range(2 * MAX_RECENT_ATTEMPTS, 3 * MAX_RECENT_ATTEMPTS))
-    assert AttemptRef(RUN, 0, 1) not in begun
+        recent.add(AttemptRef(RUN, n, 1), 0.0)
+    assert all(AttemptRef(RUN, n, 1) in recent for n in range(2 * MAX_RECENT_ATTEMPTS, 3 * MAX_RECENT_ATTEMPTS))
+    assert AttemptRef(RUN, 0, 1) not in recent
 
 
 def test_attempts_are_kept_for_ttl_and_then_expire() -> None:
-    begun = RecentAttemptSet()
+    recent = RecentAttemptSet()
     for n in range(10):
-        begun.add(AttemptRef(RUN, n, 1), n * RECENT_ATTEMPT_TTL_S / 2)
-        assert AttemptRef(RUN, max(0, n - 1), 1) in begun
-    assert AttemptRef(RUN, 0, 1) not in begun
+        recent.add(AttemptRef(RUN, n, 1), n * RECENT_ATTEMPT_TTL_S / 2)
+        assert AttemptRef(RUN, max(0, n - 1), 1) in recent
+    assert AttemptRef(RUN, 0, 1) not in recent

@@ -14,16 +14,14 @@ from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, apply_targets
 from warrener_services.cli.doctor.targets import evaluate_accounts
 
 HPC = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob@example.org": "chem"}}
-DESCRIBED = parse_targets_config({"targets": {"hpc": HPC, "plain": {}}})
+TARGETS_CONFIG = parse_targets_config({"targets": {"hpc": HPC, "plain": {}}})
 
 
-def get_key(owner, target, described=DESCRIBED, **fields):
+def get_key(owner, target, config=TARGETS_CONFIG, **fields):
     definition = WorkflowDefinition.parse(
         {"workflow": "w", "tasks": {"t": {"job": {"argv": ["x"], "target": target}, **fields}}}
     )
-    return (
-        apply_targets(definition.plan({}, run=RunContext("0123456789abcdef", owner)), described).tasks[0].scheduling_key
-    )
+    return apply_targets(definition.plan({}, run=RunContext("0123456789abcdef", owner)), config).tasks[0].scheduling_key
 
 
 def test_job_goes_to_task_queue_of_owners_account_on_its_target():
@@ -45,10 +43,10 @@ def test_owner_without_account_is_rejected():
         get_key("ada42", "hpc")
 
 
-@pytest.mark.parametrize("described", [DESCRIBED, EMPTY_TARGETS_CONFIG])
-def test_job_cannot_select_account_through_target_name(described):
+@pytest.mark.parametrize("config", [TARGETS_CONFIG, EMPTY_TARGETS_CONFIG])
+def test_job_cannot_select_account_through_target_name(config):
     with pytest.raises(InvalidWorkflowError, match="is not a valid target name"):
-        get_key("eve", "hpc--ada42", described)
+        get_key("eve", "hpc--ada42", config)
 
 
 @pytest.mark.parametrize(("targets", "description"), [
@@ -68,5 +66,5 @@ def test_invalid_account_configuration_is_rejected(targets, description):
     ("target", "account", "faults"), [("hpc", "chem", 0), ("hpc", "", 1), ("plain", "", 0), ("plain", "chem", 1)]
 )
 def test_doctor_warns_of_trusted_owners_and_reports_mismatched_account(target, account, faults):
-    found = [finding.status for finding in evaluate_accounts(DESCRIBED, Settings(target=target, account=account))]
+    found = [finding.status for finding in evaluate_accounts(TARGETS_CONFIG, Settings(target=target, account=account))]
     assert (found.count("warning"), found.count("fault")) == (1, faults)

@@ -23,7 +23,7 @@ from warrener.workflow.targets_config import (
 from warrener.workflow.templates.filters import EvaluationBudget
 
 GIB = 1024**3
-DESCRIBED = parse_targets_config(
+TARGETS_CONFIG = parse_targets_config(
     {
         "targets": {
             "hpc": {
@@ -41,15 +41,15 @@ DESCRIBED = parse_targets_config(
 )
 
 
-def planned(job, described=DESCRIBED, *, given=None, **fields):
+def planned(job, config=TARGETS_CONFIG, *, given=None, **fields):
     params = dict.fromkeys(given or {}, "")
     definition = WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": {"t": {"job": job, **fields}}})
-    return apply_targets(definition.plan(given or {}, run=RunContext("0123456789abcdef", "me")), described).tasks[0]
+    return apply_targets(definition.plan(given or {}, run=RunContext("0123456789abcdef", "me")), config).tasks[0]
 
 
-def refusals(job, described=DESCRIBED, **fields):
+def get_problems(job, config=TARGETS_CONFIG, **fields):
     with pytest.raises(InvalidWorkflowError) as wrong:
-        planned(job, described, **fields)
+        planned(job, config, **fields)
     return wrong.value.problems
 
 
@@ -113,13 +113,13 @@ def test_plan_is_unchanged_without_targets_file():
     ],
 )  # fmt: skip
 def test_request_that_target_cannot_satisfy_is_rejected_with_location(job, description):
-    assert refusals(job) == (f"tasks.t.job.{description}",)
+    assert get_problems(job) == (f"tasks.t.job.{description}",)
 
 
 def test_timeout_over_time_limit_of_target_is_rejected():
     description = "tasks.t.timeout: 3d exceeds the time limit on hpc: 2d"
-    assert refusals({"argv": ["a"], "target": "hpc"}, timeout="3d") == (description,)
-    assert refusals({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (description,)
+    assert get_problems({"argv": ["a"], "target": "hpc"}, timeout="3d") == (description,)
+    assert get_problems({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (description,)
 
 
 def test_time_limit_bounds_sum_of_all_job_steps():
@@ -130,7 +130,7 @@ def test_time_limit_bounds_sum_of_all_job_steps():
         "checkpoint": {"stop_grace_period": "61m"},
     }
     assert planned(job, timeout="23h")
-    assert refusals(job, timeout="1d") == (
+    assert get_problems(job, timeout="1d") == (
         (
             "tasks.t.job: timeout (1d), after.timeout and checkpoint.stop_grace_period together are 1h over the "
             "time limit "
@@ -146,7 +146,7 @@ def test_default_step_timeouts_do_not_count_towards_time_limit():
 def test_default_timeout_and_parameters_count_towards_the_sum():
     job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "{{ params.time }}"}}
     assert planned(job, given={"time": "47h"})
-    assert "lower one of them" in refusals(job, given={"time": "48h"})[0]
+    assert "lower one of them" in get_problems(job, given={"time": "48h"})[0]
 
 
 def test_timeout_growth_leaves_time_for_other_job_steps():
@@ -156,16 +156,18 @@ def test_timeout_growth_leaves_time_for_other_job_steps():
 
 
 def test_applications_and_options_are_rejected_without_targets_file():
-    (description,) = refusals({"application": "gromacs"}, EMPTY_TARGETS_CONFIG)
+    (description,) = get_problems({"application": "gromacs"}, EMPTY_TARGETS_CONFIG)
     assert "`warrener admin targets apply`" in description
-    (description,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG)
+    (description,) = get_problems(
+        {"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG
+    )
     assert description == "tasks.t.job.options.partition: jobs on hpc cannot set partition; it offers no options"
 
 
 def test_resource_limit_applies_to_parameter_values():
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "{{ params.memory }}"}}
     assert planned(job, given={"memory": "4GiB"}).spec["resources"]["memory"] == 4 * GIB
-    (description,) = refusals(job, given={"memory": "1TiB"})
+    (description,) = get_problems(job, given={"memory": "1TiB"})
     assert description.startswith("tasks.t.job.resources.memory: 1 TiB exceeds the maximum")
 
 
@@ -182,15 +184,15 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
         {}, run=RunContext("0123456789abcdef", "me")
     )
-    packed = json.loads(apply_targets(plan, DESCRIBED).tasks[1].spec_json)
+    unresolved = json.loads(apply_targets(plan, TARGETS_CONFIG).tasks[1].spec_json)
     body = resolve_spec(
-        packed, {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}}, eval_budget=EvaluationBudget()
+        unresolved, {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}}, eval_budget=EvaluationBudget()
     )
     assert body["argv"] == ["gmx", "$(id)"]
     assert body["resources"] == {"cpus": 2, "memory": 2 * GIB}
     with pytest.raises(TaskFailedError, match="resources\\.cpus: 99 exceeds the maximum per job on hpc: 16"):
         resolve_spec(
-            packed, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, eval_budget=EvaluationBudget()
+            unresolved, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, eval_budget=EvaluationBudget()
         )
 
 
@@ -207,7 +209,7 @@ def test_retry_growth_stops_at_maximum_of_target():
     ]
     assert policy.retry.compute_amount("timeout", 3600, [frozenset({"timeout"})] * 2) == 2 * 86400
     steps = {"count": 9, "grow": {"memory": ["16GiB", "65GiB"]}}
-    (description,) = refusals(job, retry=steps)
+    (description,) = get_problems(job, retry=steps)
     assert description == "tasks.t.retry.grow.memory: the last step exceeds the maximum per job on hpc: 64 GiB"
 
 
@@ -241,14 +243,14 @@ def test_jobs_can_be_validated_without_parameter_values():
     definition = WorkflowDefinition.parse(
         {"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": {"job": job}}}
     )
-    (problem,) = validate_jobs(definition, DESCRIBED)
+    (problem,) = validate_jobs(definition, TARGETS_CONFIG)
     assert problem.path == ("tasks", "t", "job", "application")
 
 
 def test_jobs_of_sub_workflows_are_validated():
     inner = {"inner": {"tasks": {"t": {"job": {"argv": ["a"], "target": "hcp"}}}}}
     definition = WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "inner"}}})
-    (problem,) = validate_sub_workflow_jobs(definition, DESCRIBED)
+    (problem,) = validate_sub_workflow_jobs(definition, TARGETS_CONFIG)
     assert problem.path == ("workflows", "inner", "tasks", "t", "job", "target")
 
 
@@ -261,7 +263,7 @@ def test_shared_sub_workflows_are_validated_once():
     definition = WorkflowDefinition.load_stored(
         dump_json({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "w0"}}})
     )
-    assert len(list(validate_jobs(definition, DESCRIBED))) == len(names)
+    assert len(list(validate_jobs(definition, TARGETS_CONFIG))) == len(names)
 
 
 def test_identical_jobs_share_one_resolved_spec():
@@ -269,7 +271,7 @@ def test_identical_jobs_share_one_resolved_spec():
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
         {}, run=RunContext("0123456789abcdef", "me")
     )
-    first, *others = apply_targets(plan, DESCRIBED).tasks
+    first, *others = apply_targets(plan, TARGETS_CONFIG).tasks
     assert [task.name for task in (first, *others)] == ["t0", "t1", "t2"]
     assert all(task.spec_json is first.spec_json for task in others)
 
@@ -286,17 +288,17 @@ PARALLEL = parse_targets_config({"targets": {"hpc": {"max": {"nodes": 4, "tasks"
     ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "set the GPU type in options"),
 ])  # fmt: skip
 def test_parallel_job_that_target_cannot_run_is_rejected(job, description):
-    (problem,) = refusals({"argv": ["x"], **job}, PARALLEL)
+    (problem,) = get_problems({"argv": ["x"], **job}, PARALLEL)
     assert description in problem
 
 
-@pytest.mark.parametrize("described", [PARALLEL, EMPTY_TARGETS_CONFIG])
-def test_parallel_job_is_accepted_within_limits_or_without_targets_file(described):
+@pytest.mark.parametrize("config", [PARALLEL, EMPTY_TARGETS_CONFIG])
+def test_parallel_job_is_accepted_within_limits_or_without_targets_file(config):
     job = {"argv": ["x"], "target": "hpc", "resources": {"nodes": 4, "tasks": "{{ params.n }}"}}
-    assert planned(job, described, given={"n": "64"}).spec["resources"] == {"nodes": 4, "tasks": 64}
+    assert planned(job, config, given={"n": "64"}).spec["resources"] == {"nodes": 4, "tasks": 64}
 
 
 @pytest.mark.parametrize(("resources", "description"), [({"tasks": 8}, "1 per node"), ({"tasks": 1}, "2 nodes need")])
 def test_task_count_of_job_is_checked_against_default_nodes(resources, description):
-    described = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "max": {"nodes": 8}}}})
-    assert description in refusals({"argv": ["x"], "resources": resources}, described)[0]
+    config = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "max": {"nodes": 8}}}})
+    assert description in get_problems({"argv": ["x"], "resources": resources}, config)[0]

@@ -16,14 +16,14 @@ HPC = {
 GROMACS = {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "here": {"argv": ["/opt/gmx"]}}
 
 
-def refusals(value):
+def get_problems(value):
     with pytest.raises(InvalidWorkflowError) as wrong:
         parse_targets_config(value)
     return wrong.value.problems
 
 
 def hpc(**fields):
-    return refusals({"targets": {"hpc": fields}})
+    return get_problems({"targets": {"hpc": fields}})
 
 
 def test_valid_file_is_parsed():
@@ -45,7 +45,7 @@ def test_all_problems_are_reported_together_with_locations():
         "applications": {"gromacs": {"hcp": {"argv": []}}},
         "more": 1,
     }
-    text = "\n".join(refusals(wrong))
+    text = "\n".join(get_problems(wrong))
     for one in (
         "targets.HPC: 'HPC' is not a valid target name",
         "targets.hpc.defualts: unknown field 'defualts'; did you mean 'defaults'?",
@@ -62,7 +62,7 @@ def test_all_problems_are_reported_together_with_locations():
 )
 @pytest.mark.parametrize("option", ["partition", "qos", "account"])
 def test_option_value_must_be_plain_name(option, value):
-    assert refusals({"targets": {"hpc": {"options": {option: [value]}}}})
+    assert get_problems({"targets": {"hpc": {"options": {option: [value]}}}})
 
 
 def test_only_known_options_can_be_offered():
@@ -74,7 +74,7 @@ def test_only_known_options_can_be_offered():
 @pytest.mark.parametrize("module", ["a; rm -rf ~", "-f", "a b", "a'b", "$(id)", "a\nb", "a//b", "/a", "a/", "a:b", ""])
 def test_module_name_cannot_contain_shell_syntax(module):
     programs = {"p": {"here": {"argv": ["p"], "modules": [module]}}}
-    (description,) = refusals({"applications": programs})
+    (description,) = get_problems({"applications": programs})
     assert description.startswith("applications.p.here.modules")
 
 
@@ -104,12 +104,12 @@ def test_maximum_requires_default_that_does_not_exceed_it():
 
 @pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"applications": {"p": 1}}])
 def test_malformed_structure_is_rejected(value):
-    assert refusals(value)
+    assert get_problems(value)
 
 
 def test_file_size_is_limited():
     many = {f"t{n}": {"init": ["x" * 500] * 20} for n in range(30)}
-    assert refusals({"targets": many}) == ("the targets file: is larger than 256 KiB",)
+    assert get_problems({"targets": many}) == ("the targets file: is larger than 256 KiB",)
 
 
 def test_diff_lists_each_changed_path():

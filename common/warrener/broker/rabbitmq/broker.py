@@ -154,7 +154,7 @@ class RabbitMQBroker(AsyncCloseable):
             prefetch=prefetch,
             timeout_s=self._timeout_s,
             quorum=self._quorum,
-            lost=on_queue_lost,
+            on_queue_lost=on_queue_lost,
             on_closed=self._remove_subscription,
         )
         self._subscriptions[subscription] = None

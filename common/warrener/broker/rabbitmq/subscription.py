@@ -51,7 +51,7 @@ class AmqpSubscription:
         prefetch: int,
         timeout_s: float,
         quorum: bool = False,
-        lost: QueueLostCallback | None = None,
+        on_queue_lost: QueueLostCallback | None = None,
         on_closed: Callable[[AmqpSubscription], object],
     ) -> None:
         """Start consuming in a background task. `on_closed` is called when the subscription closes."""
@@ -61,7 +61,7 @@ class AmqpSubscription:
         self._timeout_s = timeout_s
         self._declare_timeout_s = timeout_s + _TIMEOUT_PER_QUEUE_S * len(self._queues)
         self._quorum = quorum
-        self._on_queue_lost = lost
+        self._on_queue_lost = on_queue_lost
         self._on_closed = on_closed
         self._delivery_count = 0  # The total across all channels.
         self._channel: Channel | None = None

@@ -52,17 +52,17 @@ def main(channel: int, alive: int) -> None:
         _CallServer(sock, reader).serve()
 
 
-def _fork_watchdog(alive: int) -> None:
+def _fork_watchdog(liveness_fd: int) -> None:
     """Start the watchdog with a double fork, so that nobody has to reap it. It keeps only the pipe open."""
     server_pid = os.getpid()
     first = os.fork()
     if first:
         os.waitpid(first, 0)
-        os.close(alive)
+        os.close(liveness_fd)
         return
     if os.fork():
         os._exit(0)
-    os.dup2(alive, 0)
+    os.dup2(liveness_fd, 0)
     os.closerange(1, 4096)
     poller = select.poll()
     poller.register(0, select.POLLIN)

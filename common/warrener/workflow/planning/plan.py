@@ -261,11 +261,11 @@ def _render_or_defer(
     plan, path, references = task.plan, task.spec_path, task.references
     guarded = task.when is not None and not _is_true_at_submission(task, known, eval_budget, problems)
     if not guarded:
-        context, later = {**known, "attempt": 1, **FIRST_ITERATION_CONTEXT}, references.is_deferred
+        context, is_deferred = {**known, "attempt": 1, **FIRST_ITERATION_CONTEXT}, references.is_deferred
         rendered = render_spec(
-            plan.kind, plan.spec, context, path, problems, eval_budget=eval_budget, keep_deferred=later
+            plan.kind, plan.spec, context, path, problems, eval_budget=eval_budget, keep_deferred=is_deferred
         )
-        body = {} if later else validate_spec(plan.kind, rendered, path, problems)
+        body = {} if is_deferred else validate_spec(plan.kind, rendered, path, problems)
         if not plan.is_unresolved:
             return body, False
     repeat = {} if task.repeat is None else {"repeat": dict(task.repeat), "item": dict(FIRST_ITERATION_CONTEXT)}
@@ -341,10 +341,10 @@ def _validate_rendered_spec(
 ) -> None:
     """Add the problems that the task's spec would have if it were rendered with `context`."""
     plan, path = task.plan, task.spec_path
-    later = task.references.is_deferred
+    is_deferred = task.references.is_deferred
     found: list[Problem] = []
-    spec = render_spec(plan.kind, plan.spec, context, path, found, eval_budget=eval_budget, keep_deferred=later)
-    if not later and not found:
+    spec = render_spec(plan.kind, plan.spec, context, path, found, eval_budget=eval_budget, keep_deferred=is_deferred)
+    if not is_deferred and not found:
         validate_spec(plan.kind, spec, path, found)
     problems.extend(found)
 

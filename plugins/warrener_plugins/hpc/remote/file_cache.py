@@ -211,13 +211,13 @@ class JobFileCache:
             raise DiskFullError("the disk or quota is full on the remote host") from error
 
 
-def read_file_chunk(directory: Path, name: str, at: int, max_bytes: int) -> bytes:
-    """Read up to `max_bytes` of a file, starting at the offset `at`."""
+def read_file_chunk(directory: Path, name: str, offset: int, max_bytes: int) -> bytes:
+    """Read up to `max_bytes` of a file, starting at `offset`."""
     with (
         open_parent(directory, name) as parent_fd,
         open_regular_file(PurePosixPath(name).name, dir_fd=parent_fd) as file,
     ):
-        file.seek(at)
+        file.seek(offset)
         return file.read(max_bytes)
 
 

@@ -1,7 +1,7 @@
 """Explain why a task is waiting or deferred.
 
 The possible reasons include dependencies, concurrency limits, delays, approvals and the items of a map.
-`load_run_context` reads the necessary rows, and the functions that write the explanations do no I/O.
+`load_run_explanation_context` reads the necessary rows, and the functions that write the explanations do no I/O.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _MAX_STARTED_TASKS = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class RunContext:
+class RunExplanationContext:
     """The state of a run that is needed to explain some of its tasks.
 
     `full_groups` maps each group that has reached its concurrency limit to the tasks that occupy it.
@@ -67,7 +67,7 @@ class RunContext:
         )
 
 
-def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunContext:
+def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunExplanationContext:
     """Load the rows needed to explain these tasks. Groups are counted with the scheduler's own `RunThrottle`."""
     active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.groups else []
     full: dict[str, list[TaskRow]] = {
@@ -87,7 +87,7 @@ def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> 
     circuits = tx.events.circuits.get(
         filter(None, (get_circuit_name(item.task_queue) for item in tasks if item.state is TaskState.READY))
     )
-    return RunContext(full, maps, waits, circuits)
+    return RunExplanationContext(full, maps, waits, circuits)
 
 
 def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
@@ -107,9 +107,13 @@ def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
 
 
 def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
-    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], attempts: Sequence[AttemptRow], context: RunContext,
+    task: TaskRow,
+    run: RunRow,
+    upstream: Sequence[TaskRow],
+    attempts: Sequence[AttemptRow],
+    context: RunExplanationContext,
     now: datetime,
-) -> str:  # fmt: skip
+) -> str:
     """Explain a waiting task by the first condition that blocks it."""
     if run.is_reopening:
         return f"Its run is about to resume; see `warrener why {run.id}`."
@@ -203,14 +207,14 @@ def _explain_last_failure(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
     return f", because the previous try failed ({cause})" if cause else ""
 
 
-def _explain_throttle(task: TaskRow, run: RunRow, context: RunContext) -> str:
+def _explain_throttle(task: TaskRow, run: RunRow, context: RunExplanationContext) -> str:
     if task.due_at is not None or not task.policy.groups:
         return ""
     full = _describe_full_group(task, run, context) or "its run or its group limits the number of parallel tasks"
     return f"It is blocked by a concurrency limit: {full}."
 
 
-def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str:
+def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationContext) -> str:
     """Describe a concurrency limit that the task has reached, and the tasks that occupy it.
 
     A limit of the task's group takes precedence over the run's limit.
@@ -232,7 +236,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str
 # Deferred tasks
 
 
-def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str | None:
+def explain_event_wait(task: TaskRow, context: RunExplanationContext, now: datetime) -> str | None:
     """Explain a deferred task that is waiting for the event processor. Return `None` for any other task."""
     wait = context.get_wait(task, task.wait_type)
     if wait is None or not wait.is_open or not wait.message:
@@ -251,7 +255,7 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
     return f"It has been waiting since {format_since(wait.at, now)}, without using a slot, for {wait.message}{until}."
 
 
-def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
+def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> str:
     """Explain a deferred task that is waiting for its items, for a child run, or for a person's approval."""
     if task.cause == FailureCause.CANCELLED and task.for_each:
         return "It is being cancelled and is waiting for its items to stop."
@@ -269,7 +273,7 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datet
     return _explain_map(task, run, context, now)
 
 
-def _explain_map(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
+def _explain_map(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> str:
     items = context.maps.get(task.ref)
     if items is None:
         return "It is waiting for its items, and finishes when the last one does."
@@ -291,7 +295,7 @@ def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:
     return f"; if nobody responds, it {then} at {format_time(task.due_at, now)}"
 
 
-def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunContext) -> str:
+def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunExplanationContext) -> str:
     fields = task.for_each
     if items.created >= items.size:
         return "It finishes when the last one does."

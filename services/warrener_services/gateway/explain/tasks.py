@@ -24,11 +24,11 @@ from warrener.workflow.planning.submission import format_concurrency_full
 from warrener.workflow.spec.external import LAUNCH_FUNCTION
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.gateway.explain.blocked_tasks import (
-    RunContext,
+    RunExplanationContext,
     explain_deferred,
     explain_event_wait,
     explain_waiting,
-    load_run_context,
+    load_run_explanation_context,
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.formatting import (
@@ -50,7 +50,7 @@ def explain_tasks(
     tx = explainer.tx
     crash_counts = Counter(crash.task for crash in tx.host_restrictions.list_worker_crashes([run.shard]))
     limits, progress = get_limits_for_tasks(tx, tasks), get_latest_progress(tx, tasks)
-    context = load_run_context(tx, run, tasks)
+    context = load_run_explanation_context(tx, run, tasks)
     views = []
     for task in tasks:
         explanation = explain_task_state(
@@ -81,7 +81,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
     crash_count: int = 0,
     limits: Mapping[str, LimitView] | None = None,
     progress: ProgressSnapshot | None = None,
-    context: RunContext | None = None,
+    context: RunExplanationContext | None = None,
     explainer: PlacementExplainer | None = None,
 ) -> str:
     """Explain why a task is in its current state, and what would let it proceed.
@@ -99,7 +99,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         context: The state of the run's groups, maps, waits and circuit breakers.
         explainer: Adds details about placement and queue position for a ready task.
     """
-    context = context or RunContext()
+    context = context or RunExplanationContext()
     match task.state:
         case TaskState.WAITING:
             return explain_waiting(task, run, upstream, attempts, context, now)

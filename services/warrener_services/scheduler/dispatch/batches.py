@@ -42,7 +42,12 @@ def send_dispatches(
     light: dict[bool, list[TaskRow]] = {False: [], True: []}
     has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
     for row, seconds in dispatched:
-        if _is_light(row) and row.level != TOP_LEVEL and not row.templated and (seconds is None or seconds < long_s):
+        if (
+            _is_batchable_call(row)
+            and row.level != TOP_LEVEL
+            and not row.templated
+            and (seconds is None or seconds < long_s)
+        ):
             light[(not row.limits and row.policy.start_timeout_s is None) or is_direct(tick, row)].append(row)
             has_history = has_history and seconds is not None
             continue
@@ -64,14 +69,14 @@ def send_dispatches(
 
 def is_direct(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task is a direct call, which a worker may start without claiming it first."""
-    if not _is_light(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
+    if not _is_batchable_call(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
         return False
     # Only a refused claim can stop a call from starting after its start deadline.
     deadline = get_start_deadline(tick, row)
     return deadline is None or deadline - tick.now > DIRECT_DISPATCH_TTL
 
 
-def _is_light(row: TaskRow) -> bool:
+def _is_batchable_call(row: TaskRow) -> bool:
     return row.kind == TaskKind.CALL and row.slots == 1 and row.worker is None and not row.policy.once
 
 

@@ -273,7 +273,7 @@ class EventProcessor:
         now, consumers = journal.now, journal.rows.consumers
         usage = self._consumer_usage = {owner: one for owner, one in self._consumer_usage.items() if now < one[1]}
         busy = [owner for owner, (used_s, _) in usage.items() if used_s >= TIME_SLICE_S]
-        self._last_consumer, paused = None, self._paused(now)
+        self._last_consumer, paused = None, self._list_paused_owners(now)
         quiet = (
             consumers.list_due(now, 1, ("owner", [*busy[-_MAX_EXCLUDED:], *paused]))
             if busy and self._may_overtake
@@ -295,7 +295,7 @@ class EventProcessor:
         """Check the waits that are due. Those of owners and runs that recently used up a pass come last."""
         busy = self._busy_waits = {key: until for key, until in self._busy_waits.items() if journal.now < until}
         may_reorder = limit > 1  # With a limit of 1, `_isolate_failure` needs the first row.
-        paused = self._paused(journal.now) if may_reorder else []
+        paused = self._list_paused_owners(journal.now) if may_reorder else []
         due = journal.rows.waits.list_due(journal.now, limit, ("owner", paused) if paused else None)
         if busy and may_reorder:
             for column in ("owner", "root"):
@@ -310,7 +310,7 @@ class EventProcessor:
             if column == "owner":
                 self._pause_if_long(value, journal.now, self._cpu_clock() - started_s)
 
-    def _paused(self, now: datetime) -> list[str]:
+    def _list_paused_owners(self, now: datetime) -> list[str]:
         self._paused_owners = {
             owner: until for owner, until in self._paused_owners.items() if now < until <= now + _QUARANTINE_DURATION
         }

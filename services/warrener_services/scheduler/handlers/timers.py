@@ -124,7 +124,7 @@ def _handle_due_dispatched(tick: Tick, row: TaskRow) -> None:
 def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
     """Requeue an unclaimed task unless its dispatch can be extended, and return whether it was extended."""
     if can_be_claimed(tick, row) and not _is_overbooked(tick, row):  # Otherwise the worker is not at fault.
-        if _extend_direct_dispatch(tick, row):
+        if _extend_assigned_dispatch(tick, row):
             return True
         if row.worker is not None:
             tick.state.fleet.mark_unresponsive(row.worker, tick.now)
@@ -174,7 +174,7 @@ def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
     return any(min(node.free) < 0 for node in build_placement_nodes(tick, [worker]))
 
 
-def _extend_direct_dispatch(tick: Tick, row: TaskRow) -> bool:
+def _extend_assigned_dispatch(tick: Tick, row: TaskRow) -> bool:
     """Extend a dispatch to a specific live worker, up to the dispatch timeout, and return whether it was extended."""
     if row.worker is None or row.dispatched_at is None or not tick.state.fleet.is_alive(row.worker, tick.now):
         return False

@@ -392,7 +392,9 @@ def reopen_tasks(
         tick.transition(
             rows[n], Transition.SKIP, cause=SkipReason.REQUESTED, message="its map's item list was recomputed"
         )
-    _take_in_ended_needs(tick, run, graph, rerun, _outdate_additions(tick, run, graph, rerun - overrides.keys()))
+    _apply_finished_dependencies(
+        tick, run, graph, rerun, _mark_generated_tasks_outdated(tick, run, graph, rerun - overrides.keys())
+    )
     for n in sorted(rerun):
         _restart_task(tick, rows[n], has_needs=n in unmet)
     refresh_inherited_urgency(tick, run, rows.values())
@@ -400,7 +402,7 @@ def reopen_tasks(
     tick.changes.workers.cleared_crash_counts.append(run.id)
 
 
-def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
+def _mark_generated_tasks_outdated(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
     """Mark the tasks that reopened tasks had generated for `remove_outdated_tasks`, and return their names."""
     adders = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
     is_in_parts = run.id in tick.state.runs.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
@@ -411,7 +413,7 @@ def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]
     return {name for adder in adders for name in added[adder]}
 
 
-def _take_in_ended_needs(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int], outdated: set[str]) -> None:
+def _apply_finished_dependencies(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int], outdated: set[str]) -> None:
     """Apply the results of the dependencies that are not rerun to the tasks that are."""
     for upstream, n, condition in graph.needs:
         need, row = graph.rows[upstream], graph.rows[n]

@@ -17,7 +17,7 @@ from warrener.broker.base import MAX_PRIORITY, Delivery, Subscription
 _RECEIVE_BATCH_SIZE = 1_000
 _MAX_BATCH_BYTES = 8 * 1024 * 1024
 """The maximum total size of a batch. A decoded message needs many times the memory of its text."""
-_LIGHT_BYTES = 32 * 1024
+_SMALL_SUBMISSIONS_BYTES = 32 * 1024
 """Small submissions up to this total size are always taken together.
 
 The fixed cost of a round equals that of a few hundred tasks, so taking fewer would not shorten it.
@@ -110,7 +110,7 @@ class BatchSizer:
 
     def get_extra_bytes(self, now_s: float) -> int:
         """Return the total size up to which a round takes small submissions beyond the submission limit."""
-        return 0 if now_s < self._urgent_until_s else _LIGHT_BYTES
+        return 0 if now_s < self._urgent_until_s else _SMALL_SUBMISSIONS_BYTES
 
     def can_overlap(self, waiting: int, in_progress: int, now_s: float) -> bool:
         """Return whether a round with `waiting` messages may start while one with `in_progress` messages is running.

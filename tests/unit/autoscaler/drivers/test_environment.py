@@ -12,45 +12,50 @@ from warrener_plugins.autoscaler.config import PoolConfig, ProcessDriverConfig
 from warrener_plugins.autoscaler.drivers.processes import build_worker_env
 
 
-def made(inherited: dict[str, str], *, environment: dict[str, str] | None = None, **settings: Any) -> dict[str, str]:
+def make_worker_env(
+    inherited: dict[str, str], *, environment: dict[str, str] | None = None, **settings: Any
+) -> dict[str, str]:
     pool = PoolConfig(
         serves=("job",), site="east", slots=3, maximum=3, processes=ProcessDriverConfig(environment=environment or {})
     )
     return build_worker_env(inherited, Settings(state=Path("/nowhere"), **settings), pool)
 
 
-RULED = {"WARRENER_SLOTS": "3", "WARRENER_SITE": "east"}
+POOL_ENV = {"WARRENER_SLOTS": "3", "WARRENER_SITE": "east"}
 
 
 @pytest.mark.parametrize("suffix", ["", "_FILE"])
 def test_settings_specific_to_autoscaler_process_are_not_inherited(suffix: str) -> None:
     own = ("AGENT", "AGENT_ADVERTISE", "SEEDS", "JOIN", "HEALTH", "WORKER")
     inherited = {"PATH": "/bin", "WARRENER_KEYS": "/keys", **{f"WARRENER_{name}{suffix}": "x" for name in own}}
-    assert made(inherited) == {"PATH": "/bin", "WARRENER_KEYS": "/keys", **RULED}
+    assert make_worker_env(inherited) == {"PATH": "/bin", "WARRENER_KEYS": "/keys", **POOL_ENV}
 
 
 def test_setting_replaces_inherited_one_in_both_plain_and_file_form() -> None:
     inherited = {"WARRENER_SITE_FILE": "/site", "WARRENER_SLOTS_FILE": "/slots", "WARRENER_LOG": "info", "A_FILE": "a"}
-    assert made(inherited, environment={"WARRENER_LOG_FILE": "/log", "A": "b"}) == {
-        **RULED, "WARRENER_LOG_FILE": "/log", "A_FILE": "a", "A": "b",
+    assert make_worker_env(inherited, environment={"WARRENER_LOG_FILE": "/log", "A": "b"}) == {
+        **POOL_ENV, "WARRENER_LOG_FILE": "/log", "A_FILE": "a", "A": "b",
     }  # fmt: skip
 
 
 def test_workers_share_serf_agent_of_autoscaler() -> None:
     inherited = {"WARRENER_GOSSIP_FILE": "/gossip", "WARRENER_AGENT": "10.0.0.1"}
-    assert made(inherited, agent="10.0.0.1", gossip="agent:///a") == {**RULED, "WARRENER_GOSSIP": "agent:///a"}
-    assert made({"WARRENER_GOSSIP_FILE": "/gossip"}) == {**RULED, "WARRENER_GOSSIP_FILE": "/gossip"}
+    assert make_worker_env(inherited, agent="10.0.0.1", gossip="agent:///a") == {
+        **POOL_ENV,
+        "WARRENER_GOSSIP": "agent:///a",
+    }
+    assert make_worker_env({"WARRENER_GOSSIP_FILE": "/gossip"}) == {**POOL_ENV, "WARRENER_GOSSIP_FILE": "/gossip"}
 
 
 def test_discovered_urls_are_passed_on_unless_already_set() -> None:
     found = {"join": "10.0.0.1", "gossip": "agent:///a", "broker": "amqp://u:p@one", "gateway": "http://one:1"}
-    assert made({"WARRENER_JOIN": "10.0.0.1", "WARRENER_GATEWAY_FILE": "/gateway"}, **found) == {
-        **RULED, "WARRENER_GOSSIP": "agent:///a", "WARRENER_BROKER": "amqp://u:p@one",
+    assert make_worker_env({"WARRENER_JOIN": "10.0.0.1", "WARRENER_GATEWAY_FILE": "/gateway"}, **found) == {
+        **POOL_ENV, "WARRENER_GOSSIP": "agent:///a", "WARRENER_BROKER": "amqp://u:p@one",
         "WARRENER_GATEWAY_FILE": "/gateway",
     }  # fmt: skip
 
 
 def test_pool_environment_overrides_all_other_settings() -> None:
-    assert made({}, environment={"WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1"}) == {
-        **RULED, "WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1",
+    assert make_worker_env({}, environment={"WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1"}) == {
+        **POOL_ENV, "WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1",
     }  # fmt: skip

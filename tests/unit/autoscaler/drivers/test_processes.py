@@ -13,13 +13,13 @@ from warrener_plugins.autoscaler.drivers import processes
 from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 
-def name_on(host: str) -> str:
+def get_worker_name(host: str) -> str:
     driver = ProcessDriver("jobs", ["true"], Path("/nowhere"), host=host, environment={}, drain_timeout_s=1)
     return driver._get_worker_name(1)
 
 
 def test_hosts_with_common_prefix_get_distinct_worker_names() -> None:
-    assert name_on("rack-17-of-the-institute-node-1") != name_on("rack-17-of-the-institute-node-2")
+    assert get_worker_name("rack-17-of-the-institute-node-1") != get_worker_name("rack-17-of-the-institute-node-2")
 
 
 @pytest.mark.parametrize(
@@ -32,15 +32,15 @@ def test_hosts_with_common_prefix_get_distinct_worker_names() -> None:
     ],
 )
 def test_worker_name_is_normalized_and_shortened(host: str, name: str) -> None:
-    assert name_on(host) == name
+    assert get_worker_name(host) == name
     assert is_valid_name(name)
 
 
 def test_start_time_is_read_for_process_with_non_ascii_name(tmp_path: Path) -> None:
     # The kernel truncates process names to 15 bytes, which splits the last character of this name.
-    program = tmp_path / "auswertung-groß"
-    program.symlink_to(str(shutil.which("sleep")))
-    with subprocess.Popen([program, "60"]) as process:
+    executable = tmp_path / "auswertung-groß"
+    executable.symlink_to(str(shutil.which("sleep")))
+    with subprocess.Popen([executable, "60"]) as process:
         try:
             assert processes._read_start_time(process.pid) is not None
         finally:

@@ -10,17 +10,17 @@ import pytest
 from warrener.broker.rabbitmq.errors import cancel_and_wait, raise_if_cancelled
 
 
-async def deaf_once(begun: asyncio.Event) -> None:
-    begun.set()
+async def swallow_first_cancellation(started: asyncio.Event) -> None:
+    started.set()
     with suppress(asyncio.CancelledError):
         await asyncio.Event().wait()
     await asyncio.Event().wait()
 
 
 async def test_task_that_swallows_cancellation_is_cancelled_again() -> None:
-    begun = asyncio.Event()
-    task = asyncio.create_task(deaf_once(begun))
-    await begun.wait()
+    started = asyncio.Event()
+    task = asyncio.create_task(swallow_first_cancellation(started))
+    await started.wait()
     async with asyncio.timeout(5):
         await cancel_and_wait(task, retry_interval_s=0.01)
     assert task.cancelled()

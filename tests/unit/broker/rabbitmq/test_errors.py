@@ -11,14 +11,14 @@ from warrener.broker.rabbitmq.errors import describe_error
 
 
 @pytest.mark.parametrize(
-    ("number", "why"),
+    ("number", "description"),
     [
         (errno.ECONNREFUSED, "nothing is listening at that address"),
         (errno.EHOSTUNREACH, "no route to host: check that it is up"),
     ],
 )
-def test_unreachable_host_is_distinguished_from_refused_connection(number: int, why: str) -> None:
-    below = OSError(number, "Connect call failed ('10.0.0.9', 5672)")
-    error = AMQPConnectionError(*below.args)
-    error.__cause__ = below
-    assert why in describe_error(error)
+def test_unreachable_host_is_distinguished_from_refused_connection(number: int, description: str) -> None:
+    cause = OSError(number, "Connect call failed ('10.0.0.9', 5672)")
+    error = AMQPConnectionError(*cause.args)
+    error.__cause__ = cause
+    assert description in describe_error(error)

@@ -23,7 +23,7 @@ from warrener.broker.rabbitmq.frames import (
     parse_properties,
 )
 
-TAKEN, OTHER = 1, 2
+HANDLED_CHANNEL, OTHER_CHANNEL = 1, 2
 SHORT_TEXTS = st.text(max_size=60)
 MAYBE = st.none() | SHORT_TEXTS
 NAMES = st.text(max_size=32)
@@ -35,16 +35,16 @@ def content(properties: spec.Basic.Properties, body: bytes, channel: int, maximu
     return marshal(ContentHeader(properties=properties, body_size=len(body)), channel) + b"".join(parts)
 
 
-def delivery(number: int, body: bytes, channel: int = TAKEN) -> bytes:
+def delivery(number: int, body: bytes, channel: int = HANDLED_CHANNEL) -> bytes:
     frame = spec.Basic.Deliver("queue", number, redelivered=number % 2 == 0, exchange="", routing_key="key")
     return marshal(frame, channel) + content(spec.Basic.Properties(message_id=str(number)), body, channel)
 
 
-async def sifted(pieces: list[bytes], taker: ChannelFrameHandler) -> bytes:
+async def filter_frames(pieces: list[bytes], handler: ChannelFrameHandler) -> bytes:
     """Feed `pieces` through the frame filter, and return the bytes that reach the AMQP library."""
     stream = asyncio.StreamReader()
     connection = AmqpConnection("amqp://localhost/")
-    connection.frame_handlers[TAKEN] = taker
+    connection.frame_handlers[HANDLED_CHANNEL] = handler
     factory = connection.kwargs["transport_factory"]
 
     class Given:
@@ -73,32 +73,32 @@ async def sifted(pieces: list[bytes], taker: ChannelFrameHandler) -> bytes:
 )  # fmt: skip
 @example(body=b"", expires=1001, headers={}, durable=True, kind="k", message_id="m", reply_to=None,
          correlation_id=None, priority=4)  # fmt: skip
-def test_encoded_message_is_decoded_identically_by_library_and_fast_path(body, expires, headers, durable, **said):
-    instances = None if expires is None else timedelta(milliseconds=expires)
-    message = Message("", "key", body=body, expires=instances, headers=headers, durable=durable, **said)
+def test_encoded_message_is_decoded_identically_by_library_and_fast_path(body, expires, headers, durable, **fields):
+    ttl = None if expires is None else timedelta(milliseconds=expires)
+    message = Message("", "key", body=body, expires=ttl, headers=headers, durable=durable, **fields)
     header, *parts = encode_content_frames(message, 7, 16)
     _, channel, read = unmarshal(header)
     assert isinstance(read, ContentHeader)
     properties = read.properties
     assert (channel, read.body_size, properties.content_type) == (7, len(body), "application/json")
     assert (properties.message_type, properties.message_id, properties.priority) == (
-        said["kind"], said["message_id"], said["priority"],
+        fields["kind"], fields["message_id"], fields["priority"],
     )  # fmt: skip
-    assert (properties.reply_to, properties.correlation_id) == (said["reply_to"], said["correlation_id"])
+    assert (properties.reply_to, properties.correlation_id) == (fields["reply_to"], fields["correlation_id"])
     assert (properties.headers or {}, properties.delivery_mode) == (headers, 2 if durable else 1)
     assert properties.expiration == (None if expires is None else str(expires))
     assert b"".join(unmarshal(part)[2].value for part in parts) == body
     ours = parse_properties(header[7:-1])
-    assert ours._asdict() == {**said, "headers": headers}
+    assert ours._asdict() == {**fields, "headers": headers}
 
 
 async def test_only_deliveries_are_intercepted_however_stream_is_split():
-    others = [marshal(spec.Basic.CancelOk("queue"), TAKEN), delivery(9, b"for others", OTHER)]
+    others = [marshal(spec.Basic.CancelOk("queue"), HANDLED_CHANNEL), delivery(9, b"for others", OTHER_CHANNEL)]
     stream = delivery(1, b"") + others[0] + delivery(2, b"a long body of three frames") + others[1] + delivery(3, b"x")
     for step in (1, 7, 50, len(stream)):
         received: list[IncomingMessage] = []
         pieces = [stream[at : at + step] for at in range(0, len(stream), step)]
-        assert await sifted(pieces, ChannelFrameHandler(on_deliver=received.append)) == b"".join(others)
+        assert await filter_frames(pieces, ChannelFrameHandler(on_deliver=received.append)) == b"".join(others)
         assert [(one.delivery_tag, one.redelivered, one.properties.message_id, one.body) for one in received] == [
             (1, False, "1", b""), (2, True, "2", b"a long body of three frames"), (3, False, "3", b"x"),
         ]  # fmt: skip
@@ -107,21 +107,23 @@ async def test_only_deliveries_are_intercepted_however_stream_is_split():
 
 async def test_confirms_and_returns_are_intercepted_only_if_handler_is_set():
     received: list[Any] = []
-    back = marshal(spec.Basic.Return(312, "NO_ROUTE", "orders", "job"), TAKEN)
-    back += content(spec.Basic.Properties(message_id="lost"), b"body", TAKEN)
-    stream = back + marshal(spec.Basic.Ack(3, multiple=True), TAKEN) + marshal(spec.Basic.Nack(4), TAKEN)
-    taker = ChannelFrameHandler(
+    back = marshal(spec.Basic.Return(312, "NO_ROUTE", "orders", "job"), HANDLED_CHANNEL)
+    back += content(spec.Basic.Properties(message_id="lost"), b"body", HANDLED_CHANNEL)
+    stream = (
+        back + marshal(spec.Basic.Ack(3, multiple=True), HANDLED_CHANNEL) + marshal(spec.Basic.Nack(4), HANDLED_CHANNEL)
+    )
+    handler = ChannelFrameHandler(
         on_return=lambda one: received.append((one.method_fields, one.properties.message_id)),
         on_confirm=lambda *text: received.append(text),
     )
-    assert await sifted([stream], taker) == b""
+    assert await filter_frames([stream], handler) == b""
     assert received == [(("NO_ROUTE", "orders", "job"), "lost"), (3, True, True), (4, False, False)]
-    assert await sifted([stream], ChannelFrameHandler()) == stream
+    assert await filter_frames([stream], ChannelFrameHandler()) == stream
 
 
 @pytest.mark.parametrize("text", [b"AMQP\0\0\x09\x01", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
 async def test_non_amqp_data_reaches_library_unchanged(text):
-    assert await sifted([text], ChannelFrameHandler()) == text
+    assert await filter_frames([text], ChannelFrameHandler()) == text
 
 
 def nested(depth: int) -> bytes:

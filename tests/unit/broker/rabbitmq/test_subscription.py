@@ -43,7 +43,7 @@ def delivered(number: int) -> IncomingMessage:
     )
 
 
-async def for_ever() -> None:
+async def block_forever() -> None:
     """Block forever, like a write to a full queue that no longer has a reader."""
     await asyncio.Event().wait()
 
@@ -53,32 +53,32 @@ async def cancelled() -> None:
     raise asyncio.CancelledError
 
 
-async def gone() -> None:
+async def raise_channel_closed() -> None:
     raise ChannelInvalidStateError("closed")
 
 
 @pytest.fixture
 async def subscription() -> AsyncIterator[AmqpSubscription]:
     link = cast("Any", NeverUp())
-    made = AmqpSubscription(
+    subscription = AmqpSubscription(
         link, [get_dispatch_queue("job")], prefetch=10, timeout_s=TIMEOUT_S, on_closed=lambda _: None
     )
     await asyncio.sleep(0)
-    yield made
-    await made.close()
+    yield subscription
+    await subscription.close()
 
 
-def put_on(subscription: AmqpSubscription, then: Callable[[], Any]) -> None:
+def attach_channel(subscription: AmqpSubscription, then: Callable[[], Any]) -> None:
     channel = Channel(then)
     subscription._channel = cast("Any", channel)
     subscription._consuming = {"dispatches.job"}
     subscription._arrived.extend(delivered(number) for number in (1, 2, 3))
 
 
-@pytest.mark.parametrize("then", [for_ever, cancelled, gone])
+@pytest.mark.parametrize("then", [block_forever, cancelled, raise_channel_closed])
 @pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
 async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subscription, doing, then):
-    put_on(subscription, then)
+    attach_channel(subscription, then)
     deliveries: list[Delivery] = list(await subscription.receive(2))
     if doing == "resume":
         subscription._consuming = set()
@@ -92,7 +92,7 @@ async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subsc
 @pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
 async def test_caller_continues_if_channel_lock_is_not_acquired_in_time(subscription, doing):
     """This happens when a function blocks the whole process, so that all timeouts expire before any task runs."""
-    put_on(subscription, for_ever)
+    attach_channel(subscription, block_forever)
     deliveries = [] if doing in ("pause", "resume") else [await subscription.receive(2)]
     async with asyncio.timeout(5), subscription._lock:
         await getattr(subscription, doing)(*deliveries)
@@ -100,7 +100,7 @@ async def test_caller_continues_if_channel_lock_is_not_acquired_in_time(subscrip
 
 
 async def test_pending_ack_can_be_cancelled(subscription):
-    put_on(subscription, for_ever)
+    attach_channel(subscription, block_forever)
     subscription._timeout_s = 60
     deliveries = await subscription.receive(2)
     settling = asyncio.create_task(subscription.ack(deliveries))

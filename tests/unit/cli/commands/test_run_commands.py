@@ -17,28 +17,30 @@ from warrener_services.cli.__main__ import app
 RUN = "d1zpmjh0g7qbnmez"
 
 
-def answering(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[HttpRequest]:
+def stub_client_responses(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[HttpRequest]:
     """Make every client request return a run, and return the list that records the requests."""
-    request: list[HttpRequest] = []
+    requests: list[HttpRequest] = []
     run = {"id": RUN, "workflow": "w", "owner": "me", "key": "k", "state": "running"}
-    answer = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
-    monkeypatch.setattr(BlockingConnection, "send", AsyncMock(side_effect=lambda sent: request.append(sent) or answer))
-    return request
+    response = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
+    monkeypatch.setattr(
+        BlockingConnection, "send", AsyncMock(side_effect=lambda sent: requests.append(sent) or response)
+    )
+    return requests
 
 
 @pytest.mark.parametrize("pending", ["", "The request is stored."])
 def test_only_applied_run_command_is_reported_as_done(monkeypatch: pytest.MonkeyPatch, pending: str) -> None:
-    request = answering(monkeypatch, pending=pending)
+    requests = stub_client_responses(monkeypatch, pending=pending)
     done = CliRunner().invoke(app, ["runs", "pause", RUN])
     assert done.output.startswith(pending or f"{RUN} is paused")
-    assert [make_request.path for make_request in request] == [f"/runs/{RUN}/pause"]
+    assert [request.path for request in requests] == [f"/runs/{RUN}/pause"]
 
 
 def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
-    request = answering(monkeypatch)
+    requests = stub_client_responses(monkeypatch)
     for more in ([], ["--as", "succeeded", "--output", "7"], ["--as", "failed"], ["--output", "7"]):
         CliRunner().invoke(app, ["tasks", "skip", RUN, "plot", *more])
-    assert [(make_request.body["succeeded"], make_request.body["output"]) for make_request in request] == [
+    assert [(request.body["succeeded"], request.body["output"]) for request in requests] == [
         (False, None),
         (True, 7),
     ]
@@ -57,25 +59,25 @@ def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_rerun_applies_to_all_given_runs(
     monkeypatch: pytest.MonkeyPatch, options: list[str], fields: dict[str, Any]
 ) -> None:
-    requests, runs = answering(monkeypatch), [RUN, f"e{RUN[1:]}"]
+    requests, runs = stub_client_responses(monkeypatch), [RUN, f"e{RUN[1:]}"]
     done = CliRunner().invoke(app, ["rerun", *runs, RUN, *options])
     assert (done.exit_code, done.output.count("Rerunning")) == (0, 2)
-    assert sorted(request.path for request in requests) == [f"/runs/{run}/rerun" for run in runs]
-    assert all(request.body.items() >= fields.items() for request in requests)
+    assert sorted(requests.path for requests in requests) == [f"/runs/{run}/rerun" for run in runs]
+    assert all(requests.body.items() >= fields.items() for requests in requests)
 
 
 def test_rejected_rerun_does_not_stop_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    answering(monkeypatch)
+    stub_client_responses(monkeypatch)
     done = CliRunner().invoke(app, ["rerun", "not/found", RUN])
     assert (done.exit_code, done.stdout.count("Rerunning"), "not/found" in done.stderr) == (2, 1, True)
 
 
 def test_rerun_writes_rescue_file_without_changing_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    requests = answering(monkeypatch)
+    requests = stub_client_responses(monkeypatch)
     printed = CliRunner().invoke(app, ["rerun", RUN, "--rescue-to", "-"]).stdout
     CliRunner().invoke(app, ["rerun", RUN, "--rescue-to", str(file := tmp_path / "rescue")])
     assert json.loads(printed) == json.loads(file.read_text())
-    assert [request.method for request in requests] == ["GET", "GET"]
+    assert [requests.method for requests in requests] == ["GET", "GET"]
 
 
 @pytest.mark.parametrize("args", [["runs"], ["runs", "--limit", "5"], ["runs", "list", "--limit", "5"]])

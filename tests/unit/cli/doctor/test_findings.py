@@ -23,18 +23,18 @@ ALIVE = [Member("a", MemberStatus.ALIVE), Member("b", MemberStatus.ALIVE)]
 AGENT = {"agent": {"name": "a"}, "serf": {"encrypted": "true", "health_score": "0"}}
 
 
-def worst(findings: object) -> Finding:
-    dispatch = [CheckStatus.FAULT, CheckStatus.WARNING, CheckStatus.SKIPPED, CheckStatus.OK]
-    return min(findings, key=lambda finding: dispatch.index(finding.status))  # type: ignore[call-overload]
+def get_worst_finding(findings: object) -> Finding:
+    severities = [CheckStatus.FAULT, CheckStatus.WARNING, CheckStatus.SKIPPED, CheckStatus.OK]
+    return min(findings, key=lambda finding: severities.index(finding.status))  # type: ignore[call-overload]
 
 
 @pytest.mark.parametrize("version", ["3.10.8", "3.13.7", "4.0.5", "4.3.1"])
 def test_supported_broker_version_is_ok(version: str) -> None:
-    assert worst(backends.evaluate_broker(replace(BROKER, version=version))).status is CheckStatus.OK
+    assert get_worst_finding(backends.evaluate_broker(replace(BROKER, version=version))).status is CheckStatus.OK
 
 
 @pytest.mark.parametrize(
-    ("seen", "health", "description"),
+    ("diagnostics", "expected_status", "description"),
     [
         (replace(BROKER, version="3.8.2"), CheckStatus.FAULT, "too old"),
         (replace(BROKER, version="5.1.0"), CheckStatus.WARNING, "newer than the tested"),
@@ -66,9 +66,11 @@ def test_supported_broker_version_is_ok(version: str) -> None:
         ),
     ],
 )
-def test_broker_problem_is_reported_with_remedy(seen: BrokerDiagnostics, health: CheckStatus, description: str) -> None:
-    found = worst(backends.evaluate_broker(seen))
-    assert (found.status, bool(found.remedy)) == (health, True)
+def test_broker_problem_is_reported_with_remedy(
+    diagnostics: BrokerDiagnostics, expected_status: CheckStatus, description: str
+) -> None:
+    found = get_worst_finding(backends.evaluate_broker(diagnostics))
+    assert (found.status, bool(found.remedy)) == (expected_status, True)
     assert description in found.message
 
 
@@ -84,7 +86,7 @@ def test_unreachable_broker_node_is_only_warning_if_another_is_up() -> None:
 
 
 def test_remedy_for_missing_exchanges_names_required_permission() -> None:
-    found = worst(backends.evaluate_broker(replace(BROKER, missing_exchanges=["warrener.events"])))
+    found = get_worst_finding(backends.evaluate_broker(replace(BROKER, missing_exchanges=["warrener.events"])))
     assert "may configure ^warrener" in found.remedy
     # In docs/operating/deploying.md, the scheduler's broker user lacks this permission.
     assert "scheduler" not in found.remedy
@@ -92,11 +94,11 @@ def test_remedy_for_missing_exchanges_names_required_permission() -> None:
 
 @pytest.mark.parametrize("version", ["14", "15.18 (Debian 15.18-1)", "17beta1", "18devel"])
 def test_supported_database_version_is_ok(version: str) -> None:
-    assert worst(backends.evaluate_store(replace(STORE, version=version))).status is CheckStatus.OK
+    assert get_worst_finding(backends.evaluate_store(replace(STORE, version=version))).status is CheckStatus.OK
 
 
 @pytest.mark.parametrize(
-    ("seen", "health", "description"),
+    ("diagnostics", "expected_status", "description"),
     [
         (replace(STORE, migration=None), CheckStatus.OK, "empty"),
         (replace(STORE, migration="0004"), CheckStatus.OK, "will migrate it to 0005"),
@@ -108,14 +110,16 @@ def test_supported_database_version_is_ok(version: str) -> None:
         (replace(STORE, clock_skew_s=3.0), CheckStatus.WARNING, "3.0 s ahead of"),
     ],
 )
-def test_database_problem_is_reported(seen: StoreDiagnostics, health: CheckStatus, description: str) -> None:
-    found = worst(backends.evaluate_store(seen))
-    assert found.status is health
-    assert any(description in finding.message for finding in backends.evaluate_store(seen))
+def test_database_problem_is_reported(
+    diagnostics: StoreDiagnostics, expected_status: CheckStatus, description: str
+) -> None:
+    found = get_worst_finding(backends.evaluate_store(diagnostics))
+    assert found.status is expected_status
+    assert any(description in finding.message for finding in backends.evaluate_store(diagnostics))
 
 
 @pytest.mark.parametrize(
-    ("change", "health", "description"),
+    ("change", "expected_status", "description"),
     [
         ({}, CheckStatus.OK, "50.0 GiB free"),
         ({"free_bytes": 500 * 1024**2}, CheckStatus.WARNING, "0.5 GiB free"),
@@ -126,9 +130,11 @@ def test_database_problem_is_reported(seen: StoreDiagnostics, health: CheckStatu
         ({"error": "nothing can be written", "fsync_s": None}, CheckStatus.FAULT, "nothing can be written"),
     ],
 )
-def test_directory_problem_is_reported(change: dict[str, object], health: CheckStatus, description: str) -> None:
-    found = worst(host.evaluate_directory(replace(DIRECTORY, **change)))  # type: ignore[arg-type]
-    assert found.status is health
+def test_directory_problem_is_reported(
+    change: dict[str, object], expected_status: CheckStatus, description: str
+) -> None:
+    found = get_worst_finding(host.evaluate_directory(replace(DIRECTORY, **change)))  # type: ignore[arg-type]
+    assert found.status is expected_status
     assert description in found.message
 
 
@@ -144,18 +150,20 @@ def test_directory_problem_is_reported(change: dict[str, object], health: CheckS
 )
 def test_serf_cluster_problem_is_reported(members: list[Member], serf: dict[str, str], description: str) -> None:
     stats = {**AGENT, "serf": {**AGENT["serf"], **serf}}
-    assert description in worst(membership.evaluate_membership(members, stats)).message
+    assert description in get_worst_finding(membership.evaluate_membership(members, stats)).message
 
 
 def test_killed_discovery_agent_is_not_reported_as_failed_host() -> None:
     members = [*ALIVE, Member("find-a", MemberStatus.FAILED, tags={"query-only": "1"})]
-    assert worst(membership.evaluate_membership(members, AGENT)).status is CheckStatus.OK
+    assert get_worst_finding(membership.evaluate_membership(members, AGENT)).status is CheckStatus.OK
 
 
 def test_gateway_finding_reports_workers_database_broker_and_version() -> None:
     def judged(workers: int = 1, **more: object) -> Finding:
-        health = GatewayHealthView(**{"store": True, "broker": True, "version": "1.0", **more})  # type: ignore[arg-type]
-        return worst(services.evaluate_gateway(health, workers, where="unix:/g", own_version="1.0"))
+        expected_status = GatewayHealthView(**{"store": True, "broker": True, "version": "1.0", **more})  # type: ignore[arg-type]
+        return get_worst_finding(
+            services.evaluate_gateway(expected_status, workers, where="unix:/g", own_version="1.0")
+        )
 
     assert judged().status is CheckStatus.OK
     assert "no worker" in judged(0).message
@@ -169,20 +177,20 @@ def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -
 
     keys, secrets = tmp_path / "keys", tmp_path / "secrets"
     create_keys(keys)
-    assert "schedulers, workers, clients" in worst(host._evaluate_keys(keys)).message
+    assert "schedulers, workers, clients" in get_worst_finding(host._evaluate_keys(keys)).message
     (keys / "dispatch.key").chmod(0o644)
-    assert "chmod 600" in worst(host._evaluate_keys(keys)).message
+    assert "chmod 600" in get_worst_finding(host._evaluate_keys(keys)).message
     (keys / "dispatch.key").unlink()
     (keys / "claims.key").unlink()
-    assert "workers, clients" in worst(host._evaluate_keys(keys)).message
+    assert "workers, clients" in get_worst_finding(host._evaluate_keys(keys)).message
     secrets.mkdir()
     (secrets / "s3").write_text("x")
     (secrets / "s3").chmod(0o640)
-    assert "others can read s3" in worst(host._evaluate_secrets(secrets)).message
+    assert "others can read s3" in get_worst_finding(host._evaluate_secrets(secrets)).message
 
 
 @pytest.mark.parametrize(
-    ("groups", "health", "description"),
+    ("groups", "expected_status", "description"),
     [
         (None, CheckStatus.SKIPPED, "`memory` limits each process of a job separately"),
         (
@@ -193,7 +201,7 @@ def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -
         (CgroupManager({"memory": Path("/m")}, 2), CheckStatus.OK, "not enforced: `cpus` and `gpus`"),
     ],
 )
-def test_cgroup_finding_reports_which_job_limits_are_enforced(groups, health, description) -> None:  # type: ignore[no-untyped-def]
+def test_cgroup_finding_reports_which_job_limits_are_enforced(groups, expected_status, description) -> None:  # type: ignore[no-untyped-def]
     found = host.evaluate_cgroups(groups)
-    assert found.status is health
+    assert found.status is expected_status
     assert description in found.message

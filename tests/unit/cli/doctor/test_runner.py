@@ -13,11 +13,11 @@ from warrener.core.findings import CheckStatus, Finding, ok
 from warrener_services.cli.doctor import host, runner, services
 
 
-async def stumbles(_: Settings) -> list[Finding]:
+async def raising_check(_: Settings) -> list[Finding]:
     raise LookupError("postgresql://hare:sesame@db has no such thing")
 
 
-async def sees(_: Settings) -> list[Finding]:
+async def passing_check(_: Settings) -> list[Finding]:
     return [ok("other", "seen")]
 
 
@@ -52,7 +52,7 @@ def test_invalid_urls_are_reported_along_with_other_findings(
 def test_check_that_raises_is_reported_as_finding(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(runner, "_CHECKS", (("one", stumbles), ("other", sees)))
+    monkeypatch.setattr(runner, "_CHECKS", (("one", raising_check), ("other", passing_check)))
     assert runner.run_doctor(as_json=True)
     found = read_findings(capsys)
     assert found["one"]["message"] == (
@@ -97,7 +97,7 @@ def test_hung_file_system_is_reported_and_does_not_block_other_checks(
 
 async def test_directory_used_for_two_settings_is_reported_once(home: Path) -> None:
     given = Settings(state=home, site_root=home)
-    assert [finding.subject for name, poll in host.HOST_CHECKS[2:5] for finding in await poll(given) if name] == [
+    assert [finding.subject for name, check in host.HOST_CHECKS[2:5] for finding in await check(given) if name] == [
         "state directory", "archive directory"
     ]  # fmt: skip
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from warrener_services.cli.formatting.graph import ROOT_SYMBOL, TASK_SYMBOL, TOO_WIDE, draw_graph
 
 
-def picture(tasks: str, *edges: str) -> str:
+def render_graph(tasks: str, *edges: str) -> str:
     return "\n".join(
         f"{row.columns}{' '.join(row.tasks)}".rstrip() for row in draw_graph(list(tasks), map(tuple, edges))
     )  # type: ignore[arg-type]
@@ -16,7 +16,7 @@ def picture(tasks: str, *edges: str) -> str:
 
 def test_edges_connect_each_task_to_its_dependents() -> None:
     assert (
-        picture("abcd", "ab", "ac", "bd", "cd")
+        render_graph("abcd", "ab", "ac", "bd", "cd")
         == """\
 ○ a
 ├─╮
@@ -28,13 +28,16 @@ def test_edges_connect_each_task_to_its_dependents() -> None:
 
 
 def test_tasks_with_same_neighbors_share_one_row() -> None:
-    alike = "bcde"
-    assert picture("abcdef", *(f"a{one}" for one in alike), *(f"{one}f" for one in alike)) == "○ a\n● b c d e\n● f"
+    siblings = "bcde"
+    assert (
+        render_graph("abcdef", *(f"a{one}" for one in siblings), *(f"{one}f" for one in siblings))
+        == "○ a\n● b c d e\n● f"
+    )
 
 
 def test_crossed_column_continues_below_crossing() -> None:
     assert (
-        picture("abcxy", "ab", "ac", "ax", "bx", "cy", "by")
+        render_graph("abcxy", "ab", "ac", "ax", "bx", "cy", "by")
         == """\
 ○ a
 ├─┬─╮
@@ -48,7 +51,7 @@ def test_crossed_column_continues_below_crossing() -> None:
 
 
 def test_task_without_dependencies_is_drawn_as_root() -> None:
-    assert picture("abc", "ab") == "○ a\n● b\n○ c"
+    assert render_graph("abc", "ab") == "○ a\n● b\n○ c"
 
 
 def test_graph_is_truncated_where_it_becomes_too_wide() -> None:

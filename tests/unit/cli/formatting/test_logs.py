@@ -26,12 +26,12 @@ def test_output_after_lost_chunk_is_printed_while_task_is_running(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     client: Any = LossyLogGateway()
-    shown_at: list[int] = []
+    printed_at: list[int] = []
 
     def note(_seconds: float) -> None:
-        if not shown_at and capsys.readouterr().out == "stdout\n":
-            shown_at.append(client.remaining_polls)
+        if not printed_at and capsys.readouterr().out == "stdout\n":
+            printed_at.append(client.remaining_polls)
 
     monkeypatch.setattr(printed.time, "sleep", note)
     printed.print_logs(client, "r", "t", streams=["stdout", "stderr"], attempt=None, follow=True, as_json=False)
-    assert shown_at
+    assert printed_at

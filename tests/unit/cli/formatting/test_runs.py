@@ -22,16 +22,16 @@ RUN = RunDetailView(
 )
 
 
-@pytest.mark.parametrize(("columns", "beside"), [("80", False), ("120", True)])
+@pytest.mark.parametrize(("columns", "in_table"), [("80", False), ("120", True)])
 def test_error_message_moves_below_table_in_narrow_terminal(
-    columns: str, beside: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    columns: str, in_table: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", columns)
     print_run(RUN)
     lines = capsys.readouterr().out.splitlines()
     row = next(line for line in lines if "job-a" in line)
-    assert row.endswith("exit code 3") == beside
-    assert ("plot: exit code 3" in lines) != beside
+    assert row.endswith("exit code 3") == in_table
+    assert ("plot: exit code 3" in lines) != in_table
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytes
 
 
 @pytest.mark.parametrize(
-    ("what", "detail", "description"),
+    ("action", "detail", "description"),
     [
         ("change", {"params": {"a": 1, "b": [2]}, "was": {"params": {"a": 1, "b": 1}}}, "change b=[2] by ada"),
         ("change", {"priority": 9, "was": {"priority": None}}, "change priority=9 by ada"),
@@ -65,9 +65,9 @@ def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytes
     ],
 )
 def test_audit_entries_are_printed(
-    what: str, detail: dict[str, Any], description: str, capsys: pytest.CaptureFixture[str]
+    action: str, detail: dict[str, Any], description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    done = AuditEntryView(action=what, at=NOW, actor="ada", detail=detail)
+    done = AuditEntryView(action=action, at=NOW, actor="ada", detail=detail)
     print_run(RUN.model_copy(update={"audit_log": [done]}))
     assert description in capsys.readouterr().out
 

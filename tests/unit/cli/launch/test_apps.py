@@ -14,7 +14,7 @@ _WORKERS = 'import warrener\none = warrener.Worker("one")\ntwo = warrener.Worker
 
 
 @pytest.fixture(autouse=True)
-def _here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _write_app_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     (tmp_path / "my_workers.py").write_text(_WORKERS)
@@ -30,7 +30,7 @@ def test_loads_all_workers_of_module_or_only_named_one() -> None:
 
 
 @pytest.mark.parametrize(
-    ("named", "sentence"),
+    ("named", "message"),
     [
         (["my_nothing"], "no module my_nothing"),
         (["my_empty"], r'warrener.Worker\("my-empty"\)'),
@@ -41,6 +41,6 @@ def test_loads_all_workers_of_module_or_only_named_one() -> None:
         (["my_workers", "my_twin"], "two workers are named 'one'"),
     ],
 )
-def test_app_that_cannot_be_loaded_is_rejected_with_reason(named: list[str], sentence: str) -> None:
-    with pytest.raises(InvalidSettingsError, match=sentence):
+def test_app_that_cannot_be_loaded_is_rejected_with_reason(named: list[str], message: str) -> None:
+    with pytest.raises(InvalidSettingsError, match=message):
         load_apps(named)

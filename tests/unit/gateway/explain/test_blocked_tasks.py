@@ -18,7 +18,7 @@ from warrener_services.gateway.routes.tasks import explain_task
 pytestmark = pytest.mark.usefixtures("call_worker")
 
 THREE = {"over": [1, 2, 3], "as": "item"}
-SINGLY = {**THREE, "max_parallel": 1}
+ONE_AT_A_TIME = {**THREE, "max_parallel": 1}
 FOLLOWS = call(needs=[{"task": "m", "each": True}])
 INNER = {"workflows": {"inner": {"tasks": {"x": call()}}}}
 DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
@@ -44,14 +44,14 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
         ({"b": call(approve={"timeout": "1h"})}, {}, "if nobody responds, it fails at 13:00"),
         ({"b": {"workflow": "inner", "approve": {"timeout": "1h"}}}, INNER, "is waiting for approval"),
         ({"b": {"workflow": "inner", "for_each": THREE}}, INNER, "It is waiting for its items: 3 of 3 created"),
-        ({"b": call(for_each=SINGLY)}, {}, "its `for_each` has `max_parallel: 1`"),
+        ({"b": call(for_each=ONE_AT_A_TIME)}, {}, "its `for_each` has `max_parallel: 1`"),
         ({"b": call(for_each=THREE, group="disk")}, DISK, "in use by b[0] (dispatched)"),
         (
             {"m": call(for_each=THREE, needs=["a"]), "b": FOLLOWS},
             {},
             "It processes the items of m (waiting) as they finish",
         ),
-        ({"m": call(for_each=SINGLY), "b": FOLLOWS}, {}, "created along with the next item of m"),
+        ({"m": call(for_each=ONE_AT_A_TIME), "b": FOLLOWS}, {}, "created along with the next item of m"),
     ],
 )
 async def test_explanation_names_what_blocks_task(
@@ -60,9 +60,9 @@ async def test_explanation_names_what_blocks_task(
     run = submit_run(harness, {"a": call(), **tasks}, **top)
     harness.advance(seconds=1)
     harness.advance(seconds=1)
-    reported = await explain_task(run, "b", gateway)
-    assert description in reported.explanation
-    assert reported in (await explain_run(run, gateway)).tasks
+    explanation = await explain_task(run, "b", gateway)
+    assert description in explanation.explanation
+    assert explanation in (await explain_run(run, gateway)).tasks
 
 
 async def test_repeating_task_explanation_names_next_iteration(
@@ -89,10 +89,10 @@ async def test_explanation_names_generated_tasks_that_task_waits_for(
 async def test_map_item_not_yet_created_is_explained_by_its_map(
     harness: SchedulerHarness, gateway: GatewayContext
 ) -> None:
-    run = submit_run(harness, {"a": call(), "m": call(for_each=SINGLY), "whole": call(for_each=THREE)})
+    run = submit_run(harness, {"a": call(), "m": call(for_each=ONE_AT_A_TIME), "whole": call(for_each=THREE)})
     harness.advance(seconds=1)
-    reported = await explain_task(run, "m[2]", gateway)
-    assert reported.explanation.startswith(
+    explanation = await explain_task(run, "m[2]", gateway)
+    assert explanation.explanation.startswith(
         "m has not created this item yet. It is waiting for its items: 1 of 3 created"
     )
     for name in ("a[0]", "whole[3]", "other[0]"):

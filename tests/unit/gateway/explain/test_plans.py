@@ -18,7 +18,7 @@ from warrener_services.gateway.explain.plans import build_plan_view
 ITEMS = [*range(60)]
 
 
-def planned(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> PlanView:
+def build_plan(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> PlanView:
     """Plan a run for one worker with six slots."""
     run = harness.get_run(harness.submit({"a": job()}))
     worker = WorkerRow.from_heartbeat(make_job_worker("a", slots=6).heartbeat(), harness.now)
@@ -51,7 +51,7 @@ def test_map_duration_covers_all_items(harness: SchedulerHarness, fields: Any, t
         "map": job(**{"for_each": ITEMS, "expected_duration": "1m", **fields}),
         "merge": job(needs=["map"], expected_duration="1m"),
     }
-    assert minutes(planned(harness, tasks, **top)) == [(0, end), (end, end + 1)]
+    assert minutes(build_plan(harness, tasks, **top)) == [(0, end), (end, end + 1)]
 
 
 def test_per_item_successor_overlaps_with_its_map(harness: SchedulerHarness) -> None:
@@ -59,13 +59,13 @@ def test_per_item_successor_overlaps_with_its_map(harness: SchedulerHarness) -> 
         "b": job(needs=[{"task": "a", "each": True}], expected_duration="2m"),
         "a": job(for_each=ITEMS, expected_duration="1m"),
     }
-    view = planned(harness, tasks)
+    view = build_plan(harness, tasks)
     assert minutes(view) == [(1, 21), (0, 10)]
     assert "30 min, because of the 6 slots" in view.bound
 
 
 def test_slot_bound_is_reported_despite_tasks_of_unknown_duration(harness: SchedulerHarness) -> None:
-    view = planned(
+    view = build_plan(
         harness, {"map": job(for_each=ITEMS, expected_duration="1m"), "new": job(for_each="tasks.map.output")}
     )
     assert "history for new. The run will take at least 10 min, because of the 6 slots" in view.bound

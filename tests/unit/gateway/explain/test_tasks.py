@@ -25,26 +25,34 @@ RUN_ID = RunId("d1zpagaeg9nc67d8")
 
 
 def run(**fields: Any) -> RunRow:
-    whole = {
+    defaults = {
         "id": RUN_ID, "shard": 1, "owner": "ada", "key": "k", "workflow": "plots", "digest": "d", "params": "{}",
         "priority": None, "logical_time": None, "state": "running", "accepted_at": NOW - timedelta(seconds=90),
     }  # fmt: skip
-    return RunRow(**(whole | fields))
+    return RunRow(**(defaults | fields))
 
 
 def task(name: str = "plot", **fields: Any) -> TaskRow:
-    whole = {
+    defaults = {
         "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "workflow": "plots",
         "scheduling_key": SchedulingKey(TaskQueue("job")),
         "spec": "{}", "templated": False, "policy": parse_policy("{}"), "priority": 4, "slots": 1, "deadline_at": NOW,
         "fanout": 0, "state": TaskState.WAITING, "unmet_needs": 0, "level": 5,
     }  # fmt: skip
-    return TaskRow(**(whole | fields))
+    return TaskRow(**(defaults | fields))
 
 
 def worker(name: str = "job-a", **fields: Any) -> WorkerView:
-    whole = {"name": name, "kind": "job", "site": "local", "host": "a", "slots": 4, "free": 0, "last_heartbeat_at": NOW}
-    return WorkerView(**(whole | fields))
+    defaults = {
+        "name": name,
+        "kind": "job",
+        "site": "local",
+        "host": "a",
+        "slots": 4,
+        "free": 0,
+        "last_heartbeat_at": NOW,
+    }
+    return WorkerView(**(defaults | fields))
 
 
 def get_explanation(
@@ -56,10 +64,10 @@ def get_explanation(
     workers: Any = (),
     description: Any = None,
 ) -> str:
-    sentence = explain_task_state(row, of or run(), needs, attempts, workers, NOW, progress=description)
-    assert sentence.endswith(".")
-    assert "\n" not in sentence
-    return sentence
+    explanation = explain_task_state(row, of or run(), needs, attempts, workers, NOW, progress=description)
+    assert explanation.endswith(".")
+    assert "\n" not in explanation
+    return explanation
 
 
 def test_waiting_task_lists_unfinished_dependencies_with_states() -> None:
@@ -111,10 +119,10 @@ def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
 
 
 def test_task_without_worker_of_its_kind_suggests_service_to_start() -> None:
-    sentence = get_explanation(task(state=TaskState.READY))
-    assert "no worker for kind job is running" in sentence
-    assert "`warrener serve job_submission`" in sentence
-    assert "check its log" in sentence, "its host or its batch system may not answer"
+    explanation = get_explanation(task(state=TaskState.READY))
+    assert "no worker for kind job is running" in explanation
+    assert "`warrener serve job_submission`" in explanation
+    assert "check its log" in explanation, "its host or its batch system may not answer"
 
 
 def test_worker_without_heartbeats_is_named_in_explanation() -> None:
@@ -136,7 +144,7 @@ def test_explanation_counts_occupied_slots() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "turn"),
+    ("fields", "criteria"),
     [
         ({"deadline_at": NEVER}, "(priority 4)"),
         (
@@ -146,38 +154,38 @@ def test_explanation_counts_occupied_slots() -> None:
         ({"priority": 9, "minus_path_s": -7200}, "(priority 9, its deadline, its age, an estimated 2 h left"),
     ],
 )
-def test_explanation_lists_criteria_that_order_queue(fields: Any, turn: str) -> None:
+def test_explanation_lists_criteria_that_order_queue(fields: Any, criteria: str) -> None:
     row = task(state=TaskState.READY, **fields)
-    assert f"it will start in queue order {turn}" in get_explanation(row, workers=[worker()])
-    assert f"other tasks for kind job go first; it will start in queue order {turn}" in get_explanation(
+    assert f"it will start in queue order {criteria}" in get_explanation(row, workers=[worker()])
+    assert f"other tasks for kind job go first; it will start in queue order {criteria}" in get_explanation(
         row, workers=[worker(free=1)]
     )
 
 
 @pytest.mark.parametrize(
-    ("slots", "free", "sentence"),
+    ("slots", "free", "explanation"),
     [
         (8, 4, "it needs 8 slots on one worker, and the largest worker, job-a, has only 4"),
         (1, 2, "other tasks for kind job go first"),
     ],
 )
-def test_explanation_compares_required_slots_with_largest_worker(slots: int, free: int, sentence: str) -> None:
-    assert sentence in get_explanation(task(state=TaskState.READY, slots=slots), workers=[worker(free=free)])
+def test_explanation_compares_required_slots_with_largest_worker(slots: int, free: int, explanation: str) -> None:
+    assert explanation in get_explanation(task(state=TaskState.READY, slots=slots), workers=[worker(free=free)])
 
 
 def test_task_that_crashed_workers_is_reported_as_isolated() -> None:
     ready = task(state=TaskState.READY, ready_at=NOW, deadline_at=NEVER)
-    sentence = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2)
+    explanation = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2)
     assert (
         "workers crashed 2 times while running it, and each host runs only one such task at a time; it will start"
-        in sentence
+        in explanation
     )
     assert "crashed" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1)
 
 
 def test_run_pinned_to_site_waits_for_worker_at_that_site() -> None:
-    sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), workers=[worker()])
-    assert "running at site cluster" in sentence
+    explanation = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), workers=[worker()])
+    assert "running at site cluster" in explanation
 
 
 def test_task_at_unavailable_site_explains_what_happens_next() -> None:
@@ -193,9 +201,9 @@ def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
         task("fetch", kind="stage", scheduling_key=SchedulingKey("stage"), state=TaskState.SUCCEEDED),
         task("ask", scheduling_key=SchedulingKey("call.a")),
     ]
-    sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
-    assert "The files of fetch are at that site; if they are lost, " in sentence
-    assert sentence.endswith(f"recreate them with `warrener rerun {RUN_ID} --from fetch`.")
+    explanation = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
+    assert "The files of fetch are at that site; if they are lost, " in explanation
+    assert explanation.endswith(f"recreate them with `warrener rerun {RUN_ID} --from fetch`.")
 
 
 def test_explanation_shows_when_start_timeout_expires() -> None:
@@ -282,8 +290,8 @@ def test_task_with_paused_target_suggests_resume_command() -> None:
 def test_explanation_names_drained_and_quarantined_workers() -> None:
     row = task(state=TaskState.READY, ready_at=NOW)
     drained = worker(state="drained", note="drained by anna: new disk")
-    boxed = worker("job-b", state="quarantined", note="quarantined until 12:01:00 UTC: no space left on device")
-    assert get_explanation(row, workers=[drained, boxed]) == (
+    quarantined = worker("job-b", state="quarantined", note="quarantined until 12:01:00 UTC: no space left on device")
+    assert get_explanation(row, workers=[drained, quarantined]) == (
         "It is ready, but no worker for kind job is accepting tasks (job-a is drained by anna: new disk and job-b is"
         " quarantined until 12:01:00 UTC: no space left on device): start one with `warrener serve job_submission`."
     )

@@ -26,9 +26,9 @@ KINDS = st.sampled_from([AlertKind.MEMBER_FAILED, AlertKind.TASK_FAILED, AlertKi
 
 
 def row(
-    number: int, kind: str = AlertKind.TASK_FAILED, subject: str = "a", *, over: bool = False, s: float = 0
+    number: int, kind: str = AlertKind.TASK_FAILED, subject: str = "a", *, resolved: bool = False, s: float = 0
 ) -> AlertRow:
-    alert = Alert(kind, subject, f"{subject} {number}", resolved=over)
+    alert = Alert(kind, subject, f"{subject} {number}", resolved=resolved)
     return AlertRow(number, alert, NOW + timedelta(seconds=s), alert.incident)
 
 
@@ -36,22 +36,22 @@ class GroupingState:
     """The incidents and notifications that the store would hold between two rounds of grouping."""
 
     def __init__(self, destinations: int = 1) -> None:
-        self.episodes: dict[int, AlertRow] = {}
+        self.incidents: dict[int, AlertRow] = {}
         self.notifications: list[NotificationRow] = []
         self.numbers = itertools.count()
-        self.ways = [AlertDestination(f"mail:{n}", WINDOW) for n in range(destinations)]
+        self.destinations = [AlertDestination(f"mail:{n}", WINDOW) for n in range(destinations)]
 
-    def sort(self, rows: list[AlertRow], now: datetime) -> None:
-        latest = {one.incident: one for one in sorted(self.episodes.values(), key=lambda one: one.id)}
+    def process(self, rows: list[AlertRow], now: datetime) -> None:
+        latest = {one.incident: one for one in sorted(self.incidents.values(), key=lambda one: one.id)}
         done, updates = classify_alerts(rows, latest)
         assert sorted(done.opened + done.dropped) == [one.id for one in rows]
         by_id = {one.id: one for one in rows}
-        self.episodes.update({number: by_id[number] for number in done.opened})
+        self.incidents.update({number: by_id[number] for number in done.opened})
         for number, at, text in done.resolved:
-            self.episodes[number].resolved_at, self.episodes[number].resolution = at, text
+            self.incidents[number].resolved_at, self.incidents[number].resolution = at, text
         last = {(one.destination, one.group): one for one in self.notifications}
         for notification in group_into_notifications(
-            updates, lambda _: self.ways, last, now, lambda: str(next(self.numbers))
+            updates, lambda _: self.destinations, last, now, lambda: str(next(self.numbers))
         ):
             self.notifications = [one for one in self.notifications if one.token != notification.token] + [notification]
 
@@ -79,67 +79,68 @@ EVENTS = st.lists(
 @settings(max_examples=200)
 @given(EVENTS, st.integers(1, 3))
 def test_each_destination_is_notified_once_of_each_incident_and_resolution(events: list, destinations: int) -> None:
-    books, now = GroupingState(destinations), NOW
-    for number, (kind, subject, over, pause_s, sends) in enumerate(events, start=1):
+    state, now = GroupingState(destinations), NOW
+    for number, (kind, subject, resolved, pause_s, sends) in enumerate(events, start=1):
         now += timedelta(seconds=pause_s)
-        one = row(number, kind, subject, over=over)
+        one = row(number, kind, subject, resolved=resolved)
         one.at = now
-        books.sort([one], now)
+        state.process([one], now)
         if sends:
-            books.send(now)
+            state.send(now)
     expected: dict[str, list[int]] = {}
-    for episode in books.episodes.values():
-        sums = expected.setdefault(episode.alert.kind, [0, 0])
+    for incident in state.incidents.values():
+        sums = expected.setdefault(incident.alert.kind, [0, 0])
         sums[0] += 1
-        sums[1] += episode.resolved_at is not None
+        sums[1] += incident.resolved_at is not None
     for n in range(destinations):
-        assert books.count_notified(f"mail:{n}") == expected
+        assert state.count_notified(f"mail:{n}") == expected
 
 
 @given(EVENTS)
 def test_at_most_one_incident_per_key_is_open(events: list) -> None:
-    books = GroupingState()
+    state = GroupingState()
     rows = [
-        row(number, kind, subject, over=over, s=number) for number, (kind, subject, over, *_) in enumerate(events, 1)
+        row(number, kind, subject, resolved=resolved, s=number)
+        for number, (kind, subject, resolved, *_) in enumerate(events, 1)
     ]
-    books.sort(rows, NOW)
+    state.process(rows, NOW)
 
-    running = [one.incident for one in books.episodes.values() if one.resolved_at is None]
+    running = [one.incident for one in state.incidents.values() if one.resolved_at is None]
     assert len(running) == len(set(running))
 
 
 @given(st.lists(st.integers(0, 1200), min_size=1, max_size=300))
 def test_notifications_of_group_are_at_least_one_window_apart(pauses: list[int]) -> None:
-    books, now = GroupingState(), NOW
+    state, now = GroupingState(), NOW
     for number, pause_s in enumerate(pauses, start=1):
         now += timedelta(seconds=pause_s)
-        books.send(now)
-        books.sort([row(number, subject=str(number))], now)
-    dues = sorted(notification.due_at for notification in books.notifications)
+        state.send(now)
+        state.process([row(number, subject=str(number))], now)
+    dues = sorted(notification.due_at for notification in state.notifications)
     assert dues[0] == NOW + timedelta(seconds=pauses[0]) + WINDOW / 10
     assert all(later - earlier >= WINDOW for earlier, later in itertools.pairwise(dues))
 
 
 def test_burst_of_alerts_yields_one_notification_with_truncated_list() -> None:
-    books = GroupingState()
+    state = GroupingState()
     for start in range(1, 10_001, 500):
-        books.sort([row(n, subject=str(n)) for n in range(start, start + 500)], NOW)
+        state.process([row(n, subject=str(n)) for n in range(start, start + 500)], NOW)
 
-    (notification,) = books.notifications
+    (notification,) = state.notifications
     content = NotificationContent.from_json(notification.content)
     assert (content.raised_count, len(content.raised)) == (10_000, MAX_LISTED_ALERTS)
     assert len(notification.content) < 300
 
 
 def test_alerts_after_sent_notification_are_batched_for_one_window() -> None:
-    books = GroupingState()
-    books.sort([row(1, subject="a")], NOW)
+    state = GroupingState()
+    state.process([row(1, subject="a")], NOW)
     due_at = NOW + WINDOW / 10
-    books.send(due_at)
-    books.sort([row(2, subject="b"), row(3, subject="c")], due_at + timedelta(seconds=10))
-    books.sort([row(4, subject="c", over=True)], due_at + timedelta(seconds=20))
+    state.send(due_at)
+    state.process([row(2, subject="b"), row(3, subject="c")], due_at + timedelta(seconds=10))
+    state.process([row(4, subject="c", resolved=True)], due_at + timedelta(seconds=20))
 
-    first, second = books.notifications
+    first, second = state.notifications
     assert (first.due_at, second.due_at) == (due_at, due_at + WINDOW)
     assert second.window_s == 600
     content = NotificationContent.from_json(second.content)
@@ -147,16 +148,16 @@ def test_alerts_after_sent_notification_are_batched_for_one_window() -> None:
 
 
 def test_second_critical_alert_waits_only_seconds() -> None:
-    way = AlertDestination("mail:a", WINDOW)
-    due_at, span = compute_due_time(None, Severity.CRITICAL, way, NOW)
+    destination = AlertDestination("mail:a", WINDOW)
+    due_at, span = compute_due_time(None, Severity.CRITICAL, destination, NOW)
     notification = NotificationRow("t", "mail:a", "critical", "{}", NOW, due_at, due_at, span.total_seconds())
 
-    later, grown = compute_due_time(notification, Severity.CRITICAL, way, NOW + timedelta(seconds=1))
+    later, grown = compute_due_time(notification, Severity.CRITICAL, destination, NOW + timedelta(seconds=1))
 
     assert due_at == NOW
     assert later - NOW <= timedelta(seconds=5)
     assert span < grown <= WINDOW
-    assert compute_due_time(notification, Severity.CRITICAL, way, NOW + timedelta(minutes=1)) == (
+    assert compute_due_time(notification, Severity.CRITICAL, destination, NOW + timedelta(minutes=1)) == (
         NOW + timedelta(minutes=1),
         span,
     )
@@ -167,51 +168,51 @@ def quiet_from(time: str, to: str = "22:00") -> tuple[QuietHours, ...]:
 
 
 def test_notification_is_delayed_until_quiet_hours_end() -> None:
-    way = AlertDestination("mail:a", WINDOW, (quiet_from("11:00"),))
+    destination = AlertDestination("mail:a", WINDOW, (quiet_from("11:00"),))
 
-    assert compute_due_time(None, Severity.ERROR, way, NOW)[0] == NOW.replace(hour=22)
+    assert compute_due_time(None, Severity.ERROR, destination, NOW)[0] == NOW.replace(hour=22)
 
 
 def test_notification_that_becomes_due_in_quiet_hours_is_delayed() -> None:
-    way = AlertDestination("mail:a", WINDOW, (quiet_from("12:04"),))
+    destination = AlertDestination("mail:a", WINDOW, (quiet_from("12:04"),))
     last = NotificationRow("t", "mail:a", "error", "{}", NOW, NOW, NOW, WINDOW.total_seconds(), sealed=True)
 
-    assert compute_due_time(None, Severity.ERROR, way, NOW)[0] == NOW + WINDOW / 10
-    assert compute_due_time(last, Severity.ERROR, way, NOW)[0] == NOW.replace(hour=22)
+    assert compute_due_time(None, Severity.ERROR, destination, NOW)[0] == NOW + WINDOW / 10
+    assert compute_due_time(last, Severity.ERROR, destination, NOW)[0] == NOW.replace(hour=22)
 
 
 def test_alert_without_quiet_hours_is_not_grouped_with_delayed_alerts() -> None:
-    books = GroupingState()
+    state = GroupingState()
     loud, quiet = AlertDestination("mail:0", WINDOW), AlertDestination("mail:0", WINDOW, (quiet_from("11:00"),))
-    for number, way in ((1, quiet), (2, loud), (3, loud.merge(quiet)), (4, quiet)):
-        books.ways = [way]
-        books.sort([row(number, subject=str(number))], NOW)
+    for number, destination in ((1, quiet), (2, loud), (3, loud.merge(quiet)), (4, quiet)):
+        state.destinations = [destination]
+        state.process([row(number, subject=str(number))], NOW)
 
     assert [
         (NotificationContent.from_json(notification.content).raised, notification.due_at)
-        for notification in books.notifications
+        for notification in state.notifications
     ] == [([2, 3], NOW + WINDOW / 10), ([1, 4], NOW.replace(hour=22))]
 
 
 def test_sealed_notification_accepts_no_more_alerts() -> None:
-    books = GroupingState()
-    books.sort([row(1, subject="a")], NOW)
-    books.notifications[0].sealed = True  # Sending has started, and its outcome is unknown.
-    books.sort([row(2, subject="b")], NOW)
+    state = GroupingState()
+    state.process([row(1, subject="a")], NOW)
+    state.notifications[0].sealed = True  # Sending has started, and its outcome is unknown.
+    state.process([row(2, subject="b")], NOW)
 
-    assert [NotificationContent.from_json(notification.content).raised for notification in books.notifications] == [
+    assert [NotificationContent.from_json(notification.content).raised for notification in state.notifications] == [
         [1],
         [2],
     ]
 
 
 def test_late_alert_for_resolved_incident_is_ignored() -> None:
-    books = GroupingState()
-    books.sort([row(1), row(2, over=True, s=10)], NOW)
-    books.sort([row(3, s=5)], NOW)  # Another alert processor recorded this alert late.
+    state = GroupingState()
+    state.process([row(1), row(2, resolved=True, s=10)], NOW)
+    state.process([row(3, s=5)], NOW)  # Another alert processor recorded this alert late.
 
-    assert list(books.episodes) == [1]
-    assert books.count_notified("mail:0") == {"task-failed": [1, 1]}
+    assert list(state.incidents) == [1]
+    assert state.count_notified("mail:0") == {"task-failed": [1, 1]}
 
 
 def test_alert_of_kind_test_is_not_grouped_and_resolves_immediately() -> None:

@@ -24,11 +24,11 @@ A_FAILED = Member("a", MemberStatus.FAILED, "10.0.0.1:7946", {"site": "lab"})
 
 
 def list_alerts(
-    alerts: MemberAlerts, updates: MembershipEventType, s: float = 0, member: Member = A
+    alerts: MemberAlerts, event_type: MembershipEventType, s: float = 0, member: Member = A
 ) -> list[tuple[str, bool]]:
     return [
         (one.kind, one.resolved)
-        for one in alerts.handle_changes([MembershipEvent(updates, member)], NOW + timedelta(seconds=s))
+        for one in alerts.handle_changes([MembershipEvent(event_type, member)], NOW + timedelta(seconds=s))
     ]
 
 
@@ -58,10 +58,10 @@ def test_leaving_raises_alert_unless_member_had_already_failed() -> None:
 
 
 def test_members_alive_at_startup_resolve_alerts_from_before_restart() -> None:
-    _, notices = apply_membership_change(
+    _, events = apply_membership_change(
         MembershipSnapshot(), MembershipChange([A, Member("b", MemberStatus.FAILED)], is_snapshot=True)
     )
-    alerts = MemberAlerts().handle_changes(notices, NOW)
+    alerts = MemberAlerts().handle_changes(events, NOW)
 
     assert [(one.kind, one.subject, one.resolved) for one in alerts] == [
         (AlertKind.MEMBER_FAILED, "a", True),
@@ -79,8 +79,8 @@ def test_flapping_member_raises_one_alert_until_stable() -> None:
 
     assert kinds == [(AlertKind.MEMBER_FAILED, False)] * 2 + [(AlertKind.MEMBER_FLAPPING, False)]
     assert alerts.collect_stabilized(NOW + timedelta(minutes=9)) == []
-    (over,) = alerts.collect_stabilized(NOW + timedelta(minutes=10))
-    assert (over.kind, over.resolved) == (AlertKind.MEMBER_FLAPPING, True)
+    (resolution,) = alerts.collect_stabilized(NOW + timedelta(minutes=10))
+    assert (resolution.kind, resolution.resolved) == (AlertKind.MEMBER_FLAPPING, True)
     assert list_alerts(alerts, MembershipEventType.FAILED, 3600) == [(AlertKind.MEMBER_FAILED, False)]
 
 
@@ -91,8 +91,8 @@ def test_flapping_member_that_stays_down_is_reported_as_failed() -> None:
         if n < 2:
             list_alerts(alerts, MembershipEventType.RECOVERED, n)
 
-    over, failed = alerts.collect_stabilized(NOW + timedelta(minutes=6))
-    assert (over.kind, over.resolved) == (AlertKind.MEMBER_FLAPPING, True)
+    resolution, failed = alerts.collect_stabilized(NOW + timedelta(minutes=6))
+    assert (resolution.kind, resolution.resolved) == (AlertKind.MEMBER_FLAPPING, True)
     assert (failed.kind, failed.resolved) == (AlertKind.MEMBER_FAILED, False)
 
 
@@ -102,9 +102,9 @@ def test_flapping_member_that_left_is_not_reported_as_failed() -> None:
         list_alerts(alerts, MembershipEventType.FAILED, n)
         list_alerts(alerts, MembershipEventType.LEFT if n == 2 else MembershipEventType.RECOVERED, n)
 
-    (over,) = alerts.collect_stabilized(NOW + timedelta(minutes=6))
-    assert (over.kind, over.resolved) == (AlertKind.MEMBER_FLAPPING, True)
-    assert over.text.endswith("has left the pool.")
+    (resolution,) = alerts.collect_stabilized(NOW + timedelta(minutes=6))
+    assert (resolution.kind, resolution.resolved) == (AlertKind.MEMBER_FLAPPING, True)
+    assert resolution.text.endswith("has left the pool.")
 
 
 def test_failure_alert_from_before_restart_is_resolved_if_member_left() -> None:
@@ -113,19 +113,20 @@ def test_failure_alert_from_before_restart_is_resolved_if_member_left() -> None:
 
 def test_recovery_resolves_alerts_regardless_of_intermediate_events() -> None:
     alerts = MemberAlerts()
-    for updates in (MembershipEventType.LEFT, MembershipEventType.FAILED, MembershipEventType.LEFT):
-        list_alerts(alerts, updates)
+    for event_type in (MembershipEventType.LEFT, MembershipEventType.FAILED, MembershipEventType.LEFT):
+        list_alerts(alerts, event_type)
     assert list_alerts(alerts, MembershipEventType.RECOVERED) == [
         (AlertKind.MEMBER_FAILED, True),
         (AlertKind.MEMBER_LEFT, True),
     ]
 
 
-@pytest.mark.parametrize("updates", list(MembershipEventType))
-def test_query_only_member_raises_no_alerts(updates: MembershipEventType) -> None:
+@pytest.mark.parametrize("event_type", list(MembershipEventType))
+def test_query_only_member_raises_no_alerts(event_type: MembershipEventType) -> None:
     alerts = MemberAlerts()
     assert (
-        list_alerts(alerts, updates, member=Member("find-hare-1", MemberStatus.ALIVE, tags={QUERY_ONLY_TAG: "1"})) == []
+        list_alerts(alerts, event_type, member=Member("find-hare-1", MemberStatus.ALIVE, tags={QUERY_ONLY_TAG: "1"}))
+        == []
     )
     assert not alerts._departed
 
@@ -164,28 +165,28 @@ def at(s: float) -> datetime:
 
 
 def test_brief_outage_raises_no_alert() -> None:
-    troubles = OutageAlerts(get_monitored_components("here"))
-    troubles.record_available("broker", at(0))
-    troubles.record_unavailable("broker", "no connection", at(1))
-    assert troubles.collect_due_alerts(at(5)) == []
-    assert troubles.record_available("broker", at(6)) == []
-    assert troubles.collect_due_alerts(at(60)) == []
+    outages = OutageAlerts(get_monitored_components("here"))
+    outages.record_available("broker", at(0))
+    outages.record_unavailable("broker", "no connection", at(1))
+    assert outages.collect_due_alerts(at(5)) == []
+    assert outages.record_available("broker", at(6)) == []
+    assert outages.collect_due_alerts(at(60)) == []
 
 
 def test_long_outage_raises_repeated_alerts_and_is_resolved_on_recovery() -> None:
-    troubles = OutageAlerts(get_monitored_components("here"))
-    troubles.record_unavailable("store", "no connection", at(0))
-    ((alert, since),) = troubles.collect_due_alerts(at(11))
+    outages = OutageAlerts(get_monitored_components("here"))
+    outages.record_unavailable("store", "no connection", at(0))
+    ((alert, since),) = outages.collect_due_alerts(at(11))
     assert (alert.kind, alert.subject, since) == (AlertKind.STORE_UNAVAILABLE, "database", at(0))
     assert "no connection" in alert.text
-    assert troubles.collect_due_alerts(at(30)) == []
-    assert len(troubles.collect_due_alerts(at(75))) == 1
-    ((over, when),) = troubles.record_available("store", at(80))
-    assert (over.resolved, when) == (True, at(80))
-    assert troubles.get_active_alert("store") is None
+    assert outages.collect_due_alerts(at(30)) == []
+    assert len(outages.collect_due_alerts(at(75))) == 1
+    ((resolution, when),) = outages.record_available("store", at(80))
+    assert (resolution.resolved, when) == (True, at(80))
+    assert outages.get_active_alert("store") is None
 
 
 def test_first_successful_contact_resolves_alert_from_before_restart() -> None:
-    troubles = OutageAlerts(get_monitored_components("here"))
-    assert [alert.resolved for alert, _ in troubles.record_available("gossip", at(0))] == [True]
-    assert troubles.record_available("gossip", at(1)) == []
+    outages = OutageAlerts(get_monitored_components("here"))
+    assert [alert.resolved for alert, _ in outages.record_available("gossip", at(0))] == [True]
+    assert outages.record_available("gossip", at(1)) == []

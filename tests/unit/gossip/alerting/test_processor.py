@@ -34,8 +34,8 @@ from warrener_services.gossip.alerting.processor import AlertProcessor
 from warrener_services.gossip.alerting.routes import load_alert_router
 from warrener_services.gossip.alerting.smtp import SendResult, SendStatus
 
-DEAD = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
-BACK = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
+HOST_FAILED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
+HOST_RECOVERED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 SETTINGS = Settings(mail_to=("ada@example.org",), alert_window=timedelta(minutes=5))
 
 
@@ -43,12 +43,12 @@ def failed(n: int) -> Alert:
     return Alert(AlertKind.TASK_FAILED, f"run/{n}", f"{n} failed")
 
 
-async def answer(verdict: SendStatus) -> SendResult:
+async def make_send_result(verdict: SendStatus) -> SendResult:
     return SendResult(verdict, "as the test says")
 
 
-async def took() -> SendResult:
-    return await answer("sent")
+async def send_succeeds() -> SendResult:
+    return await make_send_result("sent")
 
 
 class FakeMailChannel:
@@ -58,7 +58,7 @@ class FakeMailChannel:
 
     def __init__(self) -> None:
         self.mails: list[tuple[float, EmailMessage]] = []
-        self.act: Callable[[EmailMessage], Awaitable[SendResult]] = lambda _: took()
+        self.act: Callable[[EmailMessage], Awaitable[SendResult]] = lambda _: send_succeeds()
 
     async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
         self.mails.append((asyncio.get_running_loop().time(), mail))
@@ -69,7 +69,7 @@ class FakeMailChannel:
         return [mail["Subject"].removeprefix("[warrener] ") for _, mail in self.mails]
 
     @property
-    def moments(self) -> list[float]:
+    def send_times(self) -> list[float]:
         return [moment for moment, _ in self.mails]
 
 
@@ -80,14 +80,18 @@ class AlertingTestbed:
         self.database = memory_engine()
         self.store = SqlStore(InlineSqliteDriver(self.database))
         self.broker = MemoryBroker()
-        self.post = FakeMailChannel()
+        self.mail = FakeMailChannel()
         self.clock = LoopClock()
 
     async def time_of_day(self) -> datetime:
         return self.clock.now()
 
     def make_processor(
-        self, who: str = "desk-1", store: Any = None, settings: Settings = SETTINGS, ahead: timedelta = timedelta()
+        self,
+        process_id: str = "desk-1",
+        store: Any = None,
+        settings: Settings = SETTINGS,
+        ahead: timedelta = timedelta(),
     ) -> AlertProcessor:
         """Create an alert processor on a host whose clock is off by `ahead`."""
         routes = load_alert_router(settings)
@@ -96,18 +100,18 @@ class AlertingTestbed:
         clock = DatabaseSyncedClock(own, self.time_of_day)
         return AlertProcessor(
             routes,
-            NotificationChannels(self.post, WebhookSender(settings, routes.webhooks)),  # type: ignore[arg-type]
+            NotificationChannels(self.mail, WebhookSender(settings, routes.webhooks)),  # type: ignore[arg-type]
             store=store or self.store,
             broker=self.broker,
             clock=clock,
-            rng=Random(who),
-            process_id=who,
+            rng=Random(process_id),
+            process_id=process_id,
             host="here",
             shards=4,
         )
 
     @asynccontextmanager
-    async def working(self, *processors: AlertProcessor) -> AsyncIterator[None]:
+    async def running(self, *processors: AlertProcessor) -> AsyncIterator[None]:
         try:
             async with run_in_background(*(processor.run() for processor in processors)):
                 yield
@@ -118,7 +122,7 @@ class AlertingTestbed:
         await self.broker.close()
         self.database.dispose()
 
-    async def raised(self, *alerts: Alert) -> None:
+    async def write_alerts(self, *alerts: Alert) -> None:
         """Write alerts to the store, as a scheduler does."""
         await self.store.migrate(shards=4)
         await self.store.transact(lambda tx: tx.write(ChangeSet(alerts=[(one, self.clock.now()) for one in alerts])))
@@ -137,13 +141,13 @@ class AlertingTestbed:
 def test_alert_of_kind_test_from_broker_is_ignored() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        async with testbed.working(testbed.make_processor()):
+        async with testbed.running(testbed.make_processor()):
             await asyncio.sleep(5)
             test = Alert(AlertKind.TEST, "x", "a worker's")
-            for message_id, alert in (("m1", test), ("m2", DEAD)):
+            for message_id, alert in (("m1", test), ("m2", HOST_FAILED)):
                 await testbed.broker.publish(build_alert_message(alert, testbed.clock.now(), message_id=message_id))
             await asyncio.sleep(60)
-            assert testbed.post.subjects == ["Host failed: host-1"]
+            assert testbed.mail.subjects == ["Host failed: host-1"]
             assert [row.alert.kind for row in await testbed.alerts()] == [AlertKind.MEMBER_FAILED]
 
     run_in_virtual_time(main)
@@ -152,15 +156,15 @@ def test_alert_of_kind_test_from_broker_is_ignored() -> None:
 def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        async with testbed.working(testbed.make_processor()):
+        async with testbed.running(testbed.make_processor()):
             await asyncio.sleep(5)
-            for message_id, alert in (("m1", DEAD), ("m2", BACK)):
+            for message_id, alert in (("m1", HOST_FAILED), ("m2", HOST_RECOVERED)):
                 at = testbed.clock.now().replace(year=9998)
                 await testbed.broker.publish(build_alert_message(alert, at, message_id=message_id))
             await asyncio.sleep(600)
-            await testbed.raised(DEAD)
+            await testbed.write_alerts(HOST_FAILED)
             await asyncio.sleep(600)
-            assert testbed.post.subjects[-1] == "Host failed: host-1"
+            assert testbed.mail.subjects[-1] == "Host failed: host-1"
             assert len(await testbed.alerts()) == 2
 
     run_in_virtual_time(main)
@@ -178,10 +182,10 @@ def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, t
         file.write_text('routes: [{to: ada@example.org, quiet: {from: "11:00", to: "13:00"}}]')
         settings = SETTINGS.model_copy(update={"alert_routes": file})
         processor = testbed.make_processor(settings=settings, ahead=ahead)
-        async with testbed.working(processor):
-            processor.raise_alert(DEAD)
+        async with testbed.running(processor):
+            processor.raise_alert(HOST_FAILED)
             await asyncio.sleep(60)
-            assert testbed.post.subjects == ["Host failed: host-1"]
+            assert testbed.mail.subjects == ["Host failed: host-1"]
             (row,) = await testbed.alerts()
             assert abs(testbed.clock.now() - row.at) < timedelta(minutes=2)
             await asyncio.sleep(120)
@@ -194,14 +198,14 @@ def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, t
 def test_corrupt_alert_row_does_not_block_other_notifications() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        await testbed.raised(failed(1))
+        await testbed.write_alerts(failed(1))
         with testbed.database.begin() as connection:
             connection.exec_driver_sql("UPDATE alerts SET kind = 'nothing', at = -9223372036854775808")
-        async with testbed.working(testbed.make_processor()):
+        async with testbed.running(testbed.make_processor()):
             await asyncio.sleep(30)
-            await testbed.raised(DEAD)
+            await testbed.write_alerts(HOST_FAILED)
             await asyncio.sleep(60)
-            assert "Host failed: host-1" in testbed.post.subjects
+            assert "Host failed: host-1" in testbed.mail.subjects
             assert len(await testbed.alerts()) == 2
 
     run_in_virtual_time(main)
@@ -215,15 +219,15 @@ class FlakyStore:
 
     def __init__(self, store: SqlStore) -> None:
         self._store = store
-        self.sick: dict[str, Callable[[], Awaitable[None]]] = {}
+        self.faults: dict[str, Callable[[], Awaitable[None]]] = {}
         self.call_counts: Counter[str] = Counter()
 
-    def __getattr__(self, way: str) -> Any:
+    def __getattr__(self, method: str) -> Any:
         async def make_request(*args: Any, **named: Any) -> Any:
-            self.call_counts[way] += 1
-            if way in self.sick:
-                await self.sick[way]()
-            return await getattr(self._store, way)(*args, **named)
+            self.call_counts[method] += 1
+            if method in self.faults:
+                await self.faults[method]()
+            return await getattr(self._store, method)(*args, **named)
 
         return make_request
 
@@ -241,15 +245,15 @@ def test_read_only_database_is_reported() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
         processor = testbed.make_processor(store=store)
-        async with testbed.working(processor):
+        async with testbed.running(processor):
             await asyncio.sleep(5)
-            store.sick["transact"] = refuse
-            processor.raise_alert(DEAD)
+            store.faults["transact"] = refuse
+            processor.raise_alert(HOST_FAILED)
             await asyncio.sleep(30)
-            assert testbed.post.subjects == ["Database outage: database"]
-            store.sick.clear()
+            assert testbed.mail.subjects == ["Database outage: database"]
+            store.faults.clear()
             await asyncio.sleep(5)
-            assert testbed.post.subjects[1:] == ["1 database outage (1 resolved), 1 host failed"]
+            assert testbed.mail.subjects[1:] == ["1 database outage (1 resolved), 1 host failed"]
 
     run_in_virtual_time(main)
 
@@ -258,12 +262,12 @@ def test_unresponsive_database_is_reported_quickly_and_logged_once() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
-        store.sick = {"read": hang, "migrate": hang}
+        store.faults = {"read": hang, "migrate": hang}
         with capture_logs() as logs:
-            async with testbed.working(testbed.make_processor(store=store)):
+            async with testbed.running(testbed.make_processor(store=store)):
                 await asyncio.sleep(300)
-        assert testbed.post.moments[0] <= 25
-        body = testbed.post.mails[0][1].get_body(("plain",)).get_content()
+        assert testbed.mail.send_times[0] <= 25
+        body = testbed.mail.mails[0][1].get_body(("plain",)).get_content()
         assert "did not respond within 10 s" in body
         assert [line["event"] for line in logs].count("component unavailable, retrying") == 1
 
@@ -274,13 +278,13 @@ def test_migration_has_no_timeout() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
-        store.sick = {"migrate": lambda: asyncio.sleep(600)}
+        store.faults = {"migrate": lambda: asyncio.sleep(600)}
         processor = testbed.make_processor(store=store)
-        async with testbed.working(processor):
-            processor.raise_alert(DEAD)
+        async with testbed.running(processor):
+            processor.raise_alert(HOST_FAILED)
             await asyncio.sleep(610)
             assert store.call_counts["migrate"] == 1
-            assert testbed.post.subjects == ["Host failed: host-1"]
+            assert testbed.mail.subjects == ["Host failed: host-1"]
 
     run_in_virtual_time(main)
 
@@ -288,14 +292,14 @@ def test_migration_has_no_timeout() -> None:
 def test_database_outage_email_is_retried_with_backoff() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.post.act = lambda _: answer("retry" if len(testbed.post.mails) <= 5 else "sent")
+        testbed.mail.act = lambda _: make_send_result("retry" if len(testbed.mail.mails) <= 5 else "sent")
         store = FlakyStore(testbed.store)
-        store.sick = {"read": refuse}
-        async with testbed.working(testbed.make_processor(store=store)):
+        store.faults = {"read": refuse}
+        async with testbed.running(testbed.make_processor(store=store)):
             await asyncio.sleep(600)
-        first = testbed.post.moments[0]
-        assert [round(moment - first) for moment in testbed.post.moments] == [0, 5, 15, 35, 75, 135]
-        assert len({mail["Message-ID"] for _, mail in testbed.post.mails}) == 1
+        first = testbed.mail.send_times[0]
+        assert [round(moment - first) for moment in testbed.mail.send_times] == [0, 5, 15, 35, 75, 135]
+        assert len({mail["Message-ID"] for _, mail in testbed.mail.mails}) == 1
 
     run_in_virtual_time(main)
 
@@ -306,15 +310,15 @@ def test_exception_while_sending_outage_email_does_not_stop_processor() -> None:
 
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.post.act = burn
+        testbed.mail.act = burn
         store = FlakyStore(testbed.store)
-        store.sick = {"read": refuse}
-        async with testbed.working(testbed.make_processor(store=store)):
+        store.faults = {"read": refuse}
+        async with testbed.running(testbed.make_processor(store=store)):
             await asyncio.sleep(60)
-            assert len(testbed.post.mails) == 1
-            store.sick, testbed.post.act = {}, lambda _: took()
+            assert len(testbed.mail.mails) == 1
+            store.faults, testbed.mail.act = {}, lambda _: send_succeeds()
             await asyncio.sleep(60)
-            assert testbed.post.subjects[-1] == "Database outage: database (resolved)"
+            assert testbed.mail.subjects[-1] == "Database outage: database (resolved)"
 
     run_in_virtual_time(main)
 
@@ -326,16 +330,16 @@ def test_flapping_database_is_reported_once_per_window() -> None:
         direct: list[float] = []
 
         async def note(mail: EmailMessage) -> SendResult:
-            if store.sick:
+            if store.faults:
                 direct.append(asyncio.get_running_loop().time())
-            return await took()
+            return await send_succeeds()
 
-        testbed.post.act = note
-        async with testbed.working(testbed.make_processor(store=store)):
+        testbed.mail.act = note
+        async with testbed.running(testbed.make_processor(store=store)):
             for _ in range(20):
-                store.sick = {"read": refuse, "transact": refuse}
+                store.faults = {"read": refuse, "transact": refuse}
                 await asyncio.sleep(20)
-                store.sick = {}
+                store.faults = {}
                 await asyncio.sleep(10)
         assert len(direct) == 2
         assert direct[1] - direct[0] >= 300
@@ -350,20 +354,20 @@ def test_long_outage_buffers_each_incident_and_its_resolution_once(monkeypatch: 
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
         processor = testbed.make_processor(store=store)
-        async with testbed.working(processor):
+        async with testbed.running(processor):
             await asyncio.sleep(5)
-            store.sick = {"read": refuse, "transact": refuse}
-            begun_at = testbed.clock.now()
+            store.faults = {"read": refuse, "transact": refuse}
+            started_at = testbed.clock.now()
             for _ in range(30):
-                processor.raise_alert(DEAD)
+                processor.raise_alert(HOST_FAILED)
                 await asyncio.sleep(60)
-            processor.raise_alert(BACK)
+            processor.raise_alert(HOST_RECOVERED)
             processor.raise_alert(failed(1))
             processor.raise_alert(failed(1))
-            store.sick = {}
+            store.faults = {}
             await asyncio.sleep(60)
             rows = {row.alert.subject: row for row in await testbed.alerts()}
-            assert rows["host-1"].at == begun_at
+            assert rows["host-1"].at == started_at
             assert rows["host-1"].resolution == "host-1 is back"
             assert rows["run/1"].resolved_at is None
             assert rows["database"].resolved_at is not None
@@ -376,13 +380,13 @@ def test_incident_that_flaps_during_outage_keeps_its_last_state() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
         processor = testbed.make_processor(store=store)
-        async with testbed.working(processor):
+        async with testbed.running(processor):
             await asyncio.sleep(5)
-            store.sick = {"read": refuse, "transact": refuse}
-            for alert in (DEAD, BACK, DEAD, BACK, DEAD):
+            store.faults = {"read": refuse, "transact": refuse}
+            for alert in (HOST_FAILED, HOST_RECOVERED, HOST_FAILED, HOST_RECOVERED, HOST_FAILED):
                 processor.raise_alert(alert)
                 await asyncio.sleep(1)
-            store.sick = {}
+            store.faults = {}
             await asyncio.sleep(60)
             assert [row.resolved_at for row in await testbed.alerts() if row.alert.subject == "host-1"][:1] == [None]
 
@@ -399,13 +403,15 @@ def test_retry_of_notification_waits_until_quiet_hours_end(tmp_path: Path) -> No
         file = tmp_path / "routes.yaml"
         # Virtual time starts at midnight.
         file.write_text('routes: [{to: ada@example.org, quiet: {from: "00:05", to: "00:20"}}]')
-        testbed.post.act = lambda _: answer("retry") if asyncio.get_running_loop().time() < 290 else took()
-        async with testbed.working(testbed.make_processor(settings=Settings(alert_routes=file))):
+        testbed.mail.act = lambda _: (
+            make_send_result("retry") if asyncio.get_running_loop().time() < 290 else send_succeeds()
+        )
+        async with testbed.running(testbed.make_processor(settings=Settings(alert_routes=file))):
             await asyncio.sleep(200)
-            await testbed.raised(failed(1))
+            await testbed.write_alerts(failed(1))
             await asyncio.sleep(1200)
-        assert testbed.post.moments[-2] < 300
-        assert 1200 <= testbed.post.moments[-1] < 1205
+        assert testbed.mail.send_times[-2] < 300
+        assert 1200 <= testbed.mail.send_times[-1] < 1205
 
     run_in_virtual_time(main)
 
@@ -420,18 +426,18 @@ def test_notification_overdue_after_restart_waits_until_quiet_hours_end(tmp_path
         settings = Settings(alert_routes=file)
         processor = asyncio.create_task(testbed.make_processor(settings=settings).run())
         await asyncio.sleep(250)
-        await testbed.raised(failed(1))
+        await testbed.write_alerts(failed(1))
         await asyncio.sleep(5)
         processor.cancel()
         with suppress(asyncio.CancelledError):
             await processor
         await asyncio.sleep(100)
-        async with testbed.working(testbed.make_processor(settings=settings)):
+        async with testbed.running(testbed.make_processor(settings=settings)):
             await asyncio.sleep(100)
-            await testbed.raised(failed(2))
+            await testbed.write_alerts(failed(2))
             await asyncio.sleep(1000)
-        assert testbed.post.subjects == ["2 tasks failed"]
-        assert 1200 <= testbed.post.moments[0] < 1205
+        assert testbed.mail.subjects == ["2 tasks failed"]
+        assert 1200 <= testbed.mail.send_times[0] < 1205
 
     run_in_virtual_time(main)
 
@@ -439,13 +445,13 @@ def test_notification_overdue_after_restart_waits_until_quiet_hours_end(tmp_path
 def test_rejected_notification_does_not_block_later_ones() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.post.act = lambda mail: answer("refused" if "run/1" in str(mail) else "sent")
-        async with testbed.working(testbed.make_processor()):
-            await testbed.raised(failed(1))
+        testbed.mail.act = lambda mail: make_send_result("refused" if "run/1" in str(mail) else "sent")
+        async with testbed.running(testbed.make_processor()):
+            await testbed.write_alerts(failed(1))
             await asyncio.sleep(60)
-            await testbed.raised(failed(2))
+            await testbed.write_alerts(failed(2))
             await asyncio.sleep(360)
-            assert testbed.post.subjects == ["Task failed: run/1", "Task failed: run/2"]
+            assert testbed.mail.subjects == ["Task failed: run/1", "Task failed: run/2"]
 
     run_in_virtual_time(main)
 
@@ -453,13 +459,13 @@ def test_rejected_notification_does_not_block_later_ones() -> None:
 def test_unsent_notification_is_merged_with_later_alerts() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.post.act = lambda _: answer("retry" if asyncio.get_running_loop().time() < 200 else "sent")
-        async with testbed.working(testbed.make_processor()):
-            await testbed.raised(failed(1))
+        testbed.mail.act = lambda _: make_send_result("retry" if asyncio.get_running_loop().time() < 200 else "sent")
+        async with testbed.running(testbed.make_processor()):
+            await testbed.write_alerts(failed(1))
             await asyncio.sleep(60)
-            await testbed.raised(failed(2))
+            await testbed.write_alerts(failed(2))
             await asyncio.sleep(360)
-            assert testbed.post.subjects[-1] == "2 tasks failed"
+            assert testbed.mail.subjects[-1] == "2 tasks failed"
 
     run_in_virtual_time(main)
 
@@ -467,15 +473,15 @@ def test_unsent_notification_is_merged_with_later_alerts() -> None:
 def test_unreadable_notification_stays_pending_and_blocks_no_others() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        async with testbed.working(testbed.make_processor()):
-            await testbed.raised(failed(1))
+        async with testbed.running(testbed.make_processor()):
+            await testbed.write_alerts(failed(1))
             await asyncio.sleep(10)
             (waiting,) = await testbed.list_unsent()
             waiting.content = '{"raised": 7}'
             await testbed.store.transact(lambda tx: tx.notifications.update_content(waiting))
-            await testbed.raised(failed(2))
+            await testbed.write_alerts(failed(2))
             await asyncio.sleep(360)
-            assert testbed.post.subjects == ["Task failed: run/2"]
+            assert testbed.mail.subjects == ["Task failed: run/2"]
             assert [notification.outcome for notification in await testbed.list_unsent()] == [
                 "unconfirmed, will be resent: this version of Warrener cannot parse the notification"
             ]
@@ -495,17 +501,17 @@ def test_exception_while_sending_does_not_block_other_notifications() -> None:
     async def burn(mail: EmailMessage) -> SendResult:
         if "host-1" in str(mail):
             raise RuntimeError("it burns")
-        return await took()
+        return await send_succeeds()
 
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.post.act = burn
-        async with testbed.working(testbed.make_processor()):
-            await testbed.raised(DEAD)
+        testbed.mail.act = burn
+        async with testbed.running(testbed.make_processor()):
+            await testbed.write_alerts(HOST_FAILED)
             await asyncio.sleep(60)
-            await testbed.raised(failed(1))
+            await testbed.write_alerts(failed(1))
             await asyncio.sleep(60)
-            assert testbed.post.subjects[-1] == "Task failed: run/1"
+            assert testbed.mail.subjects[-1] == "Task failed: run/1"
             assert [notification.outcome for notification in await testbed.list_unsent()] == [
                 "unconfirmed, will be resent: internal error in Warrener: it burns"
             ]
@@ -520,38 +526,39 @@ def test_email_sent_just_before_outage_is_not_resent_by_other_processor() -> Non
 
         async def take(_: EmailMessage) -> SendResult:
             for store in (one, other):
-                store.sick = {"read": refuse, "transact": refuse}
-            testbed.post.act = lambda _: took()
-            return await took()
+                store.faults = {"read": refuse, "transact": refuse}
+            testbed.mail.act = lambda _: send_succeeds()
+            return await send_succeeds()
 
-        testbed.post.act = take
-        async with testbed.working(testbed.make_processor(store=one), testbed.make_processor("desk-2", store=other)):
-            await testbed.raised(DEAD)
+        testbed.mail.act = take
+        async with testbed.running(testbed.make_processor(store=one), testbed.make_processor("desk-2", store=other)):
+            await testbed.write_alerts(HOST_FAILED)
             await asyncio.sleep(150)
-            assert testbed.post.subjects.count("Host failed: host-1") == 1
-            other.sick = {}  # The database returns first for the processor that does not know that the email was sent.
+            assert testbed.mail.subjects.count("Host failed: host-1") == 1
+            # The database returns first for the processor that does not know that the email was sent.
+            other.faults = {}
             await asyncio.sleep(20)
-            one.sick = {}
+            one.faults = {}
             await asyncio.sleep(300)
-            assert testbed.post.subjects.count("Host failed: host-1") == 1
+            assert testbed.mail.subjects.count("Host failed: host-1") == 1
 
     run_in_virtual_time(main)
 
 
 def test_send_times_out_before_other_processor_can_claim_notification() -> None:
     async def hang_once(_: EmailMessage) -> SendResult:
-        if len(testbed.post.mails) == 1:
+        if len(testbed.mail.mails) == 1:
             await asyncio.sleep(100_000)
-        return await took()
+        return await send_succeeds()
 
     testbed = AlertingTestbed()
 
     async def main() -> None:
-        testbed.post.act = hang_once
-        async with testbed.working(testbed.make_processor()):
-            await testbed.raised(DEAD)
+        testbed.mail.act = hang_once
+        async with testbed.running(testbed.make_processor()):
+            await testbed.write_alerts(HOST_FAILED)
             await asyncio.sleep(200)
-        first, second = testbed.post.moments
+        first, second = testbed.mail.send_times
         assert 90 <= second - first < 120
 
     run_in_virtual_time(main)
@@ -560,17 +567,17 @@ def test_send_times_out_before_other_processor_can_claim_notification() -> None:
 def test_shutdown_waits_for_email_being_sent() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        begun = asyncio.Event()
+        started = asyncio.Event()
 
         async def slowly(_: EmailMessage) -> SendResult:
-            begun.set()
+            started.set()
             await asyncio.sleep(3)
-            return await took()
+            return await send_succeeds()
 
-        testbed.post.act = slowly
+        testbed.mail.act = slowly
         processor = asyncio.create_task(testbed.make_processor().run())
-        await testbed.raised(DEAD)
-        await begun.wait()
+        await testbed.write_alerts(HOST_FAILED)
+        await started.wait()
         processor.cancel()
         with suppress(asyncio.CancelledError):
             await processor
@@ -583,17 +590,17 @@ def test_shutdown_waits_for_email_being_sent() -> None:
 def test_shutdown_waits_at_most_five_seconds_for_email() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        begun = asyncio.Event()
+        started = asyncio.Event()
 
         async def never(_: EmailMessage) -> SendResult:
-            begun.set()
+            started.set()
             await asyncio.sleep(100_000)
-            return await took()
+            return await send_succeeds()
 
-        testbed.post.act = never
+        testbed.mail.act = never
         processor = asyncio.create_task(testbed.make_processor().run())
-        await testbed.raised(DEAD)
-        await begun.wait()
+        await testbed.write_alerts(HOST_FAILED)
+        await started.wait()
         before_s = asyncio.get_running_loop().time()
         processor.cancel()
         with suppress(asyncio.CancelledError):

@@ -81,7 +81,7 @@ def test_quiet_hours_on_consecutive_days_are_merged() -> None:
 
 
 def list_destinations(routes: AlertRouter, kind: str = AlertKind.TASK_FAILED, **fields: str) -> list[str]:
-    return [way.address for way in routes.get_destinations(Alert(kind, "x", "", **fields))]
+    return [destination.address for destination in routes.get_destinations(Alert(kind, "x", "", **fields))]
 
 
 def test_alert_goes_to_matching_routes_or_else_to_default_route() -> None:
@@ -106,10 +106,10 @@ def test_alert_goes_to_matching_routes_or_else_to_default_route() -> None:
 def test_route_without_window_uses_current_setting() -> None:
     routes = load_alert_router(Settings(mail_to=("ada@x.org",), alert_window=timedelta(minutes=5)))
     alert = Alert(AlertKind.TASK_FAILED, "x", "")
-    assert [way.window for way in routes.get_destinations(alert)] == [timedelta(minutes=5)]
+    assert [destination.window for destination in routes.get_destinations(alert)] == [timedelta(minutes=5)]
     set_overrides({"alert_window": "1m"})
     try:
-        assert [way.window for way in routes.get_destinations(alert)] == [timedelta(minutes=1)]
+        assert [destination.window for destination in routes.get_destinations(alert)] == [timedelta(minutes=1)]
     finally:
         set_overrides({})
 
@@ -128,10 +128,10 @@ def test_route_without_window_uses_current_setting() -> None:
 def test_every_admin_alert_has_destination_and_no_duplicates(routes: list, kind: AlertKind, site: str) -> None:
     given = AlertRouter(tuple(routes), AlertRoute(to=("rest@x.org",)))
 
-    ways = list_destinations(given, kind, site=site)
+    destinations = list_destinations(given, kind, site=site)
 
-    assert bool(ways) != (kind in OWNER_ALERT_KINDS)
-    assert len(ways) == len(set(ways))
+    assert bool(destinations) != (kind in OWNER_ALERT_KINDS)
+    assert len(destinations) == len(set(destinations))
 
 
 def test_critical_alerts_skip_quiet_hours_and_least_restrictive_route_wins() -> None:
@@ -152,10 +152,10 @@ def test_destination_is_quiet_only_while_all_its_routes_are() -> None:
     late = AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": {"from": "23:30", "to": "08:00"}, "window": "30m"})
     routes = AlertRouter((AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": QUIET}), late))
 
-    (way,) = routes.get_destinations(Alert(AlertKind.TASK_FAILED, "x", ""))
-    assert way.get_next_allowed_time(NIGHT) == NIGHT
-    assert way.get_next_allowed_time(NIGHT.replace(minute=45)) == NIGHT.replace(day=5, hour=7)
-    assert way.window == timedelta(minutes=5)
+    (destination,) = routes.get_destinations(Alert(AlertKind.TASK_FAILED, "x", ""))
+    assert destination.get_next_allowed_time(NIGHT) == NIGHT
+    assert destination.get_next_allowed_time(NIGHT.replace(minute=45)) == NIGHT.replace(day=5, hour=7)
+    assert destination.window == timedelta(minutes=5)
 
 
 # ── The routes file ──

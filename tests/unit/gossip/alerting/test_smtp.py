@@ -34,7 +34,7 @@ def test_invalid_server_url_is_rejected_without_leaking_password(url: str, descr
     assert "hunter2" not in "".join(traceback.format_exception(caught.value))
 
 
-class Scripted(SmtpSender):
+class ScriptedSmtpSender(SmtpSender):
     """A sender for the servers a.example and b.example, whose delivery attempts return the given statuses in order."""
 
     def __init__(self, *verdicts: SendStatus) -> None:
@@ -47,23 +47,23 @@ class Scripted(SmtpSender):
         self.tried += server.host[0]
         return SendResult(self.verdicts.pop(0), "")
 
-    async def give(self, name: str) -> SendStatus:
+    async def send_email(self, name: str) -> SendStatus:
         mail = EmailMessage()
         mail["Message-ID"] = name
         return (await self.send(mail, "ada@example.org")).status
 
 
 async def test_email_with_unknown_outcome_is_retried_on_same_server_first() -> None:
-    servers = Scripted("unconfirmed", "retry", "sent", "sent", "sent")
+    servers = ScriptedSmtpSender("unconfirmed", "retry", "sent", "sent", "sent")
 
-    assert [await servers.give(name) for name in ("<1@x>", "<2@x>", "<1@x>", "<3@x>")] == [
+    assert [await servers.send_email(name) for name in ("<1@x>", "<2@x>", "<1@x>", "<3@x>")] == [
         "unconfirmed", "sent", "sent", "sent"
     ]  # fmt: skip
     assert servers.tried == "a" + "ab" + "a" + "a"
 
 
 async def test_server_that_accepted_last_email_is_tried_first() -> None:
-    servers = Scripted("refused", "sent", "sent")
+    servers = ScriptedSmtpSender("refused", "sent", "sent")
 
-    assert [await servers.give(name) for name in ("<1@x>", "<2@x>")] == ["sent", "sent"]
+    assert [await servers.send_email(name) for name in ("<1@x>", "<2@x>")] == ["sent", "sent"]
     assert servers.tried == "abb"

@@ -15,7 +15,7 @@ from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
 
-def fail(harness: SchedulerHarness, worker: FakeWorker, cause: FailureCause) -> float | None:
+def fail_attempt(harness: SchedulerHarness, worker: FakeWorker, cause: FailureCause) -> float | None:
     """Fail the current attempt, and return the timeout in seconds that it was dispatched with."""
     dispatch = harness.last_dispatch()
     harness.deliver(
@@ -32,14 +32,14 @@ def submit(harness: SchedulerHarness, **grow: object) -> RunId:
 def test_timeout_grows_only_after_timeout_failure(harness: SchedulerHarness, worker: FakeWorker) -> None:
     submit(harness, timeout="2x")
     causes = [FailureCause.TIMEOUT, FailureCause.EXIT, FailureCause.TIMEOUT, FailureCause.ERROR]
-    assert [fail(harness, worker, cause) for cause in causes] == [60, 120, 120, 240]
+    assert [fail_attempt(harness, worker, cause) for cause in causes] == [60, 120, 120, 240]
 
 
 def test_task_at_maximum_timeout_fails_without_retry_and_explains_why(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = submit(harness, timeout="3x", max="2m")
-    assert [fail(harness, worker, FailureCause.TIMEOUT) for _ in range(2)] == [60, 120]
+    assert [fail_attempt(harness, worker, FailureCause.TIMEOUT) for _ in range(2)] == [60, 120]
     row = harness.get_task(run)
     assert (row.state, row.cause, row.tries) == (TaskState.FAILED, "timeout", 2)
     assert (
@@ -51,16 +51,16 @@ def test_grown_timeout_survives_restart_and_is_reset_by_manual_retry(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = submit(harness, timeout=["5m"])
-    assert fail(harness, worker, FailureCause.TIMEOUT) == 60
+    assert fail_attempt(harness, worker, FailureCause.TIMEOUT) == 60
     harness.crash()
     harness.add_workers(worker)
-    assert fail(harness, worker, FailureCause.TIMEOUT) == 300
+    assert fail_attempt(harness, worker, FailureCause.TIMEOUT) == 300
     assert harness.get_task(run).state is TaskState.FAILED
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=1)
-    assert fail(harness, worker, FailureCause.TIMEOUT) == 60
+    assert fail_attempt(harness, worker, FailureCause.TIMEOUT) == 60
 
 
 def test_timeout_grows_when_retry_is_dispatched_in_same_tick_as_failure(
@@ -81,22 +81,22 @@ def test_timeout_grows_when_retry_is_dispatched_in_same_tick_as_failure(
 @pytest.mark.parametrize("lost", [1, 3])
 def test_lost_attempts_do_not_grow_timeout(harness: SchedulerHarness, worker: FakeWorker, lost: int) -> None:
     submit(harness, timeout="2x")
-    fail(harness, worker, FailureCause.TIMEOUT)
+    fail_attempt(harness, worker, FailureCause.TIMEOUT)
     for _ in range(lost):
         grant = harness.grant(worker, harness.last_dispatch())
         harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST))
         harness.advance(seconds=1)
-    assert fail(harness, worker, FailureCause.TIMEOUT) == 120
+    assert fail_attempt(harness, worker, FailureCause.TIMEOUT) == 120
 
 
-def numbered(text: str, **fields: object) -> dict[str, object]:
+def job_with_argument(text: str, **fields: object) -> dict[str, object]:
     return {"job": {"argv": ["run", text]}, **fields}
 
 
 def test_template_using_attempt_number_is_rendered_for_each_attempt(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    run = harness.submit({"a": numbered("{{ run.workflow }}-{{ attempt }}", retry={"count": 2, "delay": 0})})
+    run = harness.submit({"a": job_with_argument("{{ run.workflow }}-{{ attempt }}", retry={"count": 2, "delay": 0})})
     harness.advance(seconds=1)
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
@@ -114,8 +114,8 @@ def test_template_using_attempt_number_is_rendered_for_each_attempt(
 def test_template_can_combine_attempt_number_with_upstream_outputs(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    again = numbered("{{ tasks.first.output }}{{ attempt }}", retry={"count": 1, "delay": 0})
-    harness.submit({"first": job(), "then": again})
+    templated_task = job_with_argument("{{ tasks.first.output }}{{ attempt }}", retry={"count": 1, "delay": 0})
+    harness.submit({"first": job(), "then": templated_task})
     harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("first")), output="x"))
     harness.deliver(
         worker.report(
@@ -130,7 +130,7 @@ def test_task_fails_if_template_cannot_be_rendered_for_later_attempt(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = harness.submit(
-        {"a": numbered("{{ [1][attempt - 1] }}", retry={"count": 2, "delay": 0}), "b": job(needs=["a"])}
+        {"a": job_with_argument("{{ [1][attempt - 1] }}", retry={"count": 2, "delay": 0}), "b": job(needs=["a"])}
     )
     harness.advance(seconds=1)
     harness.deliver(
@@ -146,13 +146,13 @@ def test_task_fails_if_template_cannot_be_rendered_for_later_attempt(
 
 def test_failure_cause_changes_parameters_of_all_later_attempts(harness: SchedulerHarness, worker: FakeWorker) -> None:
     retry = {"count": 3, "delay": 0, "change": {"timeout": {"solver": "coarse"}}}
-    submit = harness.make_submission({"a": numbered("{{ params.solver }}", retry=retry)})
+    submit = harness.make_submission({"a": job_with_argument("{{ params.solver }}", retry=retry)})
     harness.submit_and_get_reply(
         submit.model_copy(update={"workflow": {**submit.workflow, "params": {"solver": "fine"}}})
     )
     harness.advance(seconds=1)
     for cause in (FailureCause.EXIT, FailureCause.TIMEOUT, FailureCause.EXIT):
-        fail(harness, worker, cause)
+        fail_attempt(harness, worker, cause)
     assert [dispatch.body["argv"][1] for dispatch in harness.dispatches] == ["fine", "fine", "coarse", "coarse"]
 
 

@@ -25,17 +25,17 @@ def cluster() -> ClusterHarness:
 
 
 @pytest.mark.parametrize(
-    ("when_full", "ends"),
+    ("when_full", "expected_states"),
     [("queue", "sss"), ("replace_waiting", "scs"), ("cancel_running", "ccs")],
 )
 def test_runs_with_same_key_execute_sequentially_including_finally_tasks(
-    cluster: ClusterHarness, when_full: str, ends: str
+    cluster: ClusterHarness, when_full: str, expected_states: str
 ) -> None:
     runs = [submit(cluster, when_full).run for _ in range(3)]
     for harness in cluster.schedulers:
         harness.crash()
     cluster.run_for(50)
-    assert "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs) == ends
+    assert "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs) == expected_states
     assert all(
         one.ends_s <= then.at_s and runs.index(one.dispatch.run) <= runs.index(then.dispatch.run)
         for one, then in pairwise(cluster.starts)

@@ -21,7 +21,7 @@ PATHS = {  # The first task has the shortest path, so definition order would giv
 }
 
 
-def finished_one_by_one(harness: SchedulerHarness, seconds: float = 0.0) -> list[str]:
+def run_tasks_sequentially(harness: SchedulerHarness, seconds: float = 0.0) -> list[str]:
     """Run all tasks on a single slot, and return their names in dispatch order."""
     (worker,) = harness.workers.values()
     done = 0
@@ -32,15 +32,15 @@ def finished_one_by_one(harness: SchedulerHarness, seconds: float = 0.0) -> list
     return [dispatch.task_name for dispatch in harness.dispatches]
 
 
-def paths_of(harness: SchedulerHarness, run: RunId) -> dict[str, float]:
+def get_critical_paths(harness: SchedulerHarness, run: RunId) -> dict[str, float]:
     return {row.name: -row.minus_path_s for row in harness.transact(lambda tx: tx.tasks.list_by_run(run))}
 
 
 def test_task_with_longest_path_is_dispatched_first(harness: SchedulerHarness) -> None:
     run = harness.submit(PATHS)
     harness.add_workers(FakeWorker("call-a", slots=1))
-    assert finished_one_by_one(harness) == ["chain", "end", "middle", "short"]
-    assert paths_of(harness, run) == {"short": 2, "chain": 10, "middle": 3, "end": 9}
+    assert run_tasks_sequentially(harness) == ["chain", "end", "middle", "short"]
+    assert get_critical_paths(harness, run) == {"short": 2, "chain": 10, "middle": 3, "end": 9}
 
 
 def test_longest_path_is_dispatched_first_after_reload_from_database(harness: SchedulerHarness) -> None:
@@ -50,7 +50,7 @@ def test_longest_path_is_dispatched_first_after_reload_from_database(harness: Sc
     assert harness.engine.state.ready_queues.rows == {}
     harness.add_workers(FakeWorker("call-a", slots=1))
     # The task `end` became ready last.
-    assert finished_one_by_one(harness) == ["longest", "chain", "middle", "short", "least", "end"]
+    assert run_tasks_sequentially(harness) == ["longest", "chain", "middle", "short", "least", "end"]
 
 
 def test_priority_and_deadline_take_precedence_over_path_length(harness: SchedulerHarness) -> None:
@@ -62,7 +62,7 @@ def test_priority_and_deadline_take_precedence_over_path_length(harness: Schedul
         }
     )
     harness.add_workers(FakeWorker("call-a", slots=1))
-    assert finished_one_by_one(harness) == ["high", "soon", "long"]
+    assert run_tasks_sequentially(harness) == ["high", "soon", "long"]
 
 
 def test_older_task_is_dispatched_first_when_paths_are_equal(harness: SchedulerHarness) -> None:
@@ -70,50 +70,54 @@ def test_older_task_is_dispatched_first_when_paths_are_equal(harness: SchedulerH
     harness.now += timedelta(seconds=1)
     harness.submit({"new": call()})
     harness.add_workers(FakeWorker("call-a", slots=1))
-    assert finished_one_by_one(harness) == ["old", "new"]
+    assert run_tasks_sequentially(harness) == ["old", "new"]
 
 
 # ── Expected durations ────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def test_task_without_estimate_is_expected_to_take_one_second(harness: SchedulerHarness) -> None:
-    assert paths_of(harness, harness.submit({"a": call(), "b": call(needs=["a"]), "c": call(expected_duration=5)})) == {
-        "a": 2, "b": 1, "c": 5,
-    }  # fmt: skip
+    assert get_critical_paths(
+        harness, harness.submit({"a": call(), "b": call(needs=["a"]), "c": call(expected_duration=5)})
+    ) == {
+        "a": 2,
+        "b": 1,
+        "c": 5,
+    }
 
 
-UNSAID: dict[str, Any] = {"a": call(), "b": call(), "said": call(expected_duration=7)}
+PARTLY_ESTIMATED_TASKS: dict[str, Any] = {"a": call(), "b": call(), "said": call(expected_duration=7)}
 
 
-def learned(harness: SchedulerHarness, **seconds: float) -> None:
+def record_run_times(harness: SchedulerHarness, **seconds: float) -> None:
     """Complete a run whose tasks take the given numbers of seconds."""
-    begun = len(harness.dispatches)
-    harness.submit(UNSAID)
-    for dispatch in harness.dispatches[begun:]:
+    dispatch_count = len(harness.dispatches)
+    harness.submit(PARTLY_ESTIMATED_TASKS)
+    for dispatch in harness.dispatches[dispatch_count:]:
         harness.deliver(harness.workers["call-a"].report(dispatch, seconds=seconds[dispatch.task_name]))
 
 
 def test_previous_run_time_is_used_as_estimate(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
-    learned(harness, a=40, b=0.5, said=100)
-    assert paths_of(harness, harness.submit(UNSAID)) == {"a": 40, "b": 0.5, "said": 7}
+    record_run_times(harness, a=40, b=0.5, said=100)
+    assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "said": 7}
 
 
 def test_recorded_run_times_survive_scheduler_restart(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
-    learned(harness, a=40, b=0.5, said=100)
+    record_run_times(harness, a=40, b=0.5, said=100)
     assert harness.engine.state.history.has_unsaved
     harness.transact(lambda tx: harness.engine.save_run_times(tx, harness.now))
     assert not harness.engine.state.history.has_unsaved
     harness.crash()
-    assert paths_of(harness, harness.submit(UNSAID)) == {"a": 40, "b": 0.5, "said": 7}
+    assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "said": 7}
 
 
 def test_recorded_run_times_survive_state_reload(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
-    learned(harness, a=40, b=0.5, said=100)
+    record_run_times(harness, a=40, b=0.5, said=100)
     harness.acquire_shards()
-    assert paths_of(harness, harness.submit(UNSAID))["a"] == 40
+    assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS))["a"] == 40
 
 
 def test_run_time_of_failed_attempt_is_not_recorded(harness: SchedulerHarness) -> None:
@@ -135,10 +139,10 @@ def test_paths_are_recomputed_only_when_estimates_change(
 
     monkeypatch.setattr(run_times, "compute_upward_ranks", counted)
     harness.add_workers(FakeWorker("call-a", slots=100))
-    harness.submit(UNSAID, *(RunSubmission(key=f"r{n}") for n in range(20)))
+    harness.submit(PARTLY_ESTIMATED_TASKS, *(RunSubmission(key=f"r{n}") for n in range(20)))
     assert computed == [3]
-    learned(harness, a=40, b=0.5, said=100)
-    harness.submit(UNSAID)
+    record_run_times(harness, a=40, b=0.5, said=100)
+    harness.submit(PARTLY_ESTIMATED_TASKS)
     assert computed == [3, 3]
     harness.submit(PATHS)
     harness.submit(PATHS)

@@ -34,10 +34,10 @@ def test_tasks_are_ordered_by_priority_then_deadline_then_age(harness: Scheduler
     harness.now += timedelta(seconds=1)
     harness.submit({"later": call(), "soon": call(deadline="1m"), "high": call(priority=9), "low": call(priority=0)})
     harness.add_workers(FakeWorker("call-a", slots=1))
-    for place in range(5):
+    for index in range(5):
         harness.now += timedelta(seconds=1)
         harness.deliver(
-            harness.workers["call-a"].report(harness.dispatches[place]), harness.workers["call-a"].heartbeat()
+            harness.workers["call-a"].report(harness.dispatches[index]), harness.workers["call-a"].heartbeat()
         )
     names = [dispatch.task_name for dispatch in harness.dispatches]
     assert names == ["high", "soon", "plain", "later", "low"]
@@ -152,14 +152,14 @@ def test_worker_that_leaves_dispatches_unclaimed_is_chosen_last(harness: Schedul
 
 
 def test_tasks_held_for_dead_worker_do_not_use_capacity_of_other_workers(harness: SchedulerHarness) -> None:
-    gone, there = make_job_worker("gone", slots=2), make_job_worker("there", instance_id="b2", slots=2)
-    harness.add_workers(gone)
+    dead_worker, live_worker = make_job_worker("gone", slots=2), make_job_worker("there", instance_id="b2", slots=2)
+    harness.add_workers(dead_worker)
     harness.submit({"a": job(on_lost="hold"), "b": job(on_lost="hold")})
     for name in ("a", "b"):
-        harness.grant(gone, harness.last_dispatch(name))
-    harness.expire_other_workers(there)
+        harness.grant(dead_worker, harness.last_dispatch(name))
+    harness.expire_other_workers(live_worker)
     harness.advance(hours=1)
     harness.crash()
-    harness.deliver(there.heartbeat())
+    harness.deliver(live_worker.heartbeat())
     run = harness.submit({"c": job(), "d": job()})
     assert set(harness.get_states(run).values()) == {TaskState.DISPATCHED}

@@ -38,7 +38,7 @@ def test_priorities_are_strict_without_low_priority_share() -> None:
     assert cluster.starts[-1].dispatch.run == low
 
 
-def slot_seconds(cluster: ClusterHarness, since_s: float = 0) -> dict[str, float]:
+def get_usage_shares(cluster: ClusterHarness, since_s: float = 0) -> dict[str, float]:
     """Return each owner's fraction of all slot-seconds used since `since_s`."""
     owners = {run: cluster.first_scheduler.get_run(run).owner for run in cluster.first_scheduler.list_runs()}
     used: dict[str, float] = defaultdict(float)
@@ -57,7 +57,7 @@ def test_owners_get_their_shares_regardless_of_task_duration(schedulers: int, ru
     cluster.run_for(4)
     cluster.add_worker("a", 24)
     cluster.run_for(600)
-    assert slot_seconds(cluster) == pytest.approx({"ada": 3 / 6, "bob": 2 / 6, "eve": 1 / 6}, rel=0.03)
+    assert get_usage_shares(cluster) == pytest.approx({"ada": 3 / 6, "bob": 2 / 6, "eve": 1 / 6}, rel=0.03)
 
 
 @pytest.mark.parametrize("was_paused", [False, True])
@@ -69,13 +69,13 @@ def test_owner_accumulates_no_credit_while_idle_or_paused(was_paused: bool) -> N
         cluster.submit(sleep_jobs(400, 1, expected_duration=1), owner)
     cluster.add_worker("a", 8)
     cluster.run_for(20)
-    assert slot_seconds(cluster) == {"ada": 1}
+    assert get_usage_shares(cluster) == {"ada": 1}
     cluster.first_scheduler.transact(lambda tx: tx.suspensions.delete("owner", "bob"))
     cluster.run_for(1)
     cluster.submit(sleep_jobs(100, 1, expected_duration=1), "bob")
     since_s = cluster.now_s + 1
     cluster.run_for(11)
-    assert slot_seconds(cluster, since_s)["bob"] == pytest.approx(0.5, abs=0.06)
+    assert get_usage_shares(cluster, since_s)["bob"] == pytest.approx(0.5, abs=0.06)
 
 
 def test_huge_estimate_of_one_owner_is_not_charged_to_next_owner() -> None:
@@ -85,7 +85,7 @@ def test_huge_estimate_of_one_owner_is_not_charged_to_next_owner() -> None:
     for owner in ("eve", "ada"):
         cluster.submit(sleep_jobs(40, 2), owner)
     cluster.run_for(30)
-    assert slot_seconds(cluster)["ada"] > 0.4
+    assert get_usage_shares(cluster)["ada"] > 0.4
 
 
 def test_new_owner_does_not_inherit_credit_of_owner_blocked_by_limit() -> None:
@@ -96,7 +96,7 @@ def test_new_owner_does_not_inherit_credit_of_owner_blocked_by_limit() -> None:
     cluster.run_for(40, lambda: cluster.now_s > 30 and cluster.starts[-1].dispatch.run == slow)
     cluster.submit(sleep_jobs(60, 2), "eve")
     cluster.run_for(16)
-    assert slot_seconds(cluster, cluster.now_s - 12)["bob"] > 0.3
+    assert get_usage_shares(cluster, cluster.now_s - 12)["bob"] > 0.3
 
 
 def test_shares_apply_to_tasks_queued_before_they_were_configured() -> None:
@@ -184,7 +184,7 @@ def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None
     cluster, (what, name) = ClusterHarness(), paused.split("=")
     cluster.set_limit("tape")
     fields = {"class": {"class": "batch"}, "limit": {"limits": "tape"}}.get(what, {})
-    held = cluster.submit(sleep_jobs(300, 1, start_timeout="10s", priority=4, **fields))
+    paused_run = cluster.submit(sleep_jobs(300, 1, start_timeout="10s", priority=4, **fields))
     other = cluster.submit(sleep_jobs(1, 1), "you", {"workflow": "other"})
     cluster.first_scheduler.drain(what, name)
     cluster.run_for(1)
@@ -193,7 +193,7 @@ def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None
     assert [one.dispatch.run for one in cluster.starts] == [other]
     cluster.first_scheduler.transact(lambda tx: tx.suspensions.delete(what, name))
     cluster.run_for(4)
-    assert cluster.first_scheduler.get_run(held).state == "succeeded"
+    assert cluster.first_scheduler.get_run(paused_run).state == "succeeded"
 
 
 @pytest.mark.parametrize(("within", "order"), [("path", [1, 2, 0]), ("fifo", [0, 1, 2]), ("lifo", [2, 1, 0])])

@@ -52,24 +52,24 @@ class SharedLimitModel:
     """Simulates schedulers that take shards from each other, dispatch tasks, stall, and resume with stale state."""
 
     def __init__(self, store: Store, rng: Random) -> None:
-        self._store, self._chance = store, rng
+        self._store, self._rng = store, rng
         self._schedulers = [Scheduler(name) for name in ("a", "b", "c")]
         self._numbers = iter(range(10**6))
-        self.seen: Counter[str] = Counter()
+        self.action_counts: Counter[str] = Counter()
 
     def step(self) -> None:
         often, seldom = (
-            (self._order, self._order, self._end, self._request_allocation, self._trade),
-            (self._take, self._release),
+            (self._dispatch, self._dispatch, self._finish_task, self._request_allocation, self._rebalance),
+            (self._acquire_shards, self._release),
         )
-        act = self._chance.choice(seldom if self._chance.random() < 0.08 else often)
+        action = self._rng.choice(seldom if self._rng.random() < 0.08 else often)
         with suppress(FencedError):
-            act(self._chance.choice(self._schedulers))
-            self.seen[act.__name__] += 1
+            action(self._rng.choice(self._schedulers))
+            self.action_counts[action.__name__] += 1
 
     def settle(self) -> int:
         """Give every shard a leader, rebalance under steady demand, and return the sum of the allocations."""
-        self._take(self._schedulers[0], everything=True)
+        self._acquire_shards(self._schedulers[0], everything=True)
         for _ in range(4):
             for one in self._schedulers:
                 self._load(one)
@@ -78,27 +78,27 @@ class SharedLimitModel:
                 if one.epochs:
                     row = make_task_row(RUN, scheduling_key=SchedulingKey(TaskQueue("job"), "tape"))
                     one.limits.record_demand(row, row.scheduling_key, 3, ("limit", "tape"), NOW)
-                self._trade(one)
+                self._rebalance(one)
         return sum(one.limits.caps.get("tape", 0) for one in self._schedulers if one.epochs)
 
     def in_flight(self) -> int:
-        standing = run_sync(self._store.read(lambda tx: tx.limits.count_in_flight(range(SHARDS))))
-        return sum(use.units * one.tasks for one in standing for use in parse_limit_uses(one.key.limits))
+        counts = run_sync(self._store.read(lambda tx: tx.limits.count_in_flight(range(SHARDS))))
+        return sum(use.units * one.tasks for one in counts for use in parse_limit_uses(one.key.limits))
 
-    def _take(self, one: Scheduler, *, everything: bool = False) -> None:
+    def _acquire_shards(self, one: Scheduler, *, everything: bool = False) -> None:
         """Take over shards as if their leader had stopped responding, and usually load their tasks."""
 
         def take(tx: Transaction) -> None:
             rows = [row for row in tx.shards.list_all() if row.leader != one.name]
-            rows = rows if everything else [row for row in rows if self._chance.random() < 0.5]
+            rows = rows if everything else [row for row in rows if self._rng.random() < 0.5]
             inherit_allocations(tx, one.name, tx.shards.acquire(rows, one.name) if rows else {})
 
         run_sync(self._store.transact(take))
-        if self._chance.random() < 0.8:
+        if self._rng.random() < 0.8:
             self._load(one)
 
     def _release(self, one: Scheduler) -> None:
-        some = {shard: epoch for shard, epoch in one.epochs.items() if self._chance.random() < 0.5}
+        some = {shard: epoch for shard, epoch in one.epochs.items() if self._rng.random() < 0.5}
         one.epochs = {}
         run_sync(self._store.transact(lambda tx: tx.shards.release(some)))
 
@@ -112,10 +112,10 @@ class SharedLimitModel:
 
         run_sync(self._store.transact(load))
 
-    def _order(self, one: Scheduler) -> None:
-        token = self._chance.choice(("tape", "tape*2"))
+    def _dispatch(self, one: Scheduler) -> None:
+        token = self._rng.choice(("tape", "tape*2"))
         run = RunId(f"{next(self._numbers):016}")
-        shard = self._chance.choice(list(one.epochs) or [0])
+        shard = self._rng.choice(list(one.epochs) or [0])
         row = make_task_row(
             run, 0, shard=shard, scheduling_key=SchedulingKey(TaskQueue("job"), token), state=TaskState.RUNNING
         )
@@ -126,10 +126,10 @@ class SharedLimitModel:
         one.limits.count(row.limits, 1)
         self._write(one, ChangeSet(epochs=one.epochs, tasks=TaskChanges(new=[row])))
 
-    def _end(self, one: Scheduler) -> None:
+    def _finish_task(self, one: Scheduler) -> None:
         if not one.rows:
             return
-        row = one.rows.pop(self._chance.randrange(len(one.rows)))
+        row = one.rows.pop(self._rng.randrange(len(one.rows)))
         row.state, row.finished_at = TaskState.SUCCEEDED, NOW
         one.limits.count(row.limits, -1)
         epochs = {row.shard: one.epochs.get(row.shard, -1)}
@@ -147,7 +147,7 @@ class SharedLimitModel:
         if one.pending_request is None:
             one.pending_request = one.limits, one.limits.build_requests()
 
-    def _trade(self, one: Scheduler) -> None:
+    def _rebalance(self, one: Scheduler) -> None:
         self._request_allocation(one)
         assert one.pending_request is not None
         (limits, request), one.pending_request = one.pending_request, None
@@ -166,8 +166,8 @@ class SharedLimitModel:
 def test_schedulers_never_exceed_shared_limit_in_total(seed: int) -> None:
     with memory_store(SHARDS) as store:
         run_sync(store.transact(lambda tx: tx.limits.set(LimitRow("tape", LIMIT_SIZE, "anna", "", NOW))))
-        deployment = SharedLimitModel(store, Random(seed))
+        model = SharedLimitModel(store, Random(seed))
         for _ in range(150):
-            deployment.step()
-            assert deployment.in_flight() <= LIMIT_SIZE, deployment.seen
-        assert deployment.settle() == LIMIT_SIZE, "a part of the limit is lost"
+            model.step()
+            assert model.in_flight() <= LIMIT_SIZE, model.action_counts
+        assert model.settle() == LIMIT_SIZE, "a part of the limit is lost"

@@ -37,7 +37,7 @@ def worker(harness: SchedulerHarness) -> FakeWorker:
     return worker
 
 
-def ordered(harness: SchedulerHarness) -> list[RunId]:
+def pop_dispatched_runs(harness: SchedulerHarness) -> list[RunId]:
     """Return the run of each dispatch since the previous call, and clear the recorded dispatches."""
     found = [dispatch.run for dispatch in harness.dispatches]
     harness.dispatches.clear()
@@ -53,7 +53,7 @@ def submit(harness: SchedulerHarness, number: int, **fields: Any) -> list[RunId]
     return found
 
 
-def end(
+def finish_attempt(
     harness: SchedulerHarness,
     worker: FakeWorker,
     dispatch: Dispatch,
@@ -67,20 +67,20 @@ def test_concurrent_tasks_do_not_exceed_limit(harness: SchedulerHarness, worker:
     set_limit(harness, "licence", 2)
     runs = submit(harness, 5, limits=["licence"])
     first, second = harness.dispatches
-    assert ordered(harness) == runs[:2]
-    end(harness, worker, first)
-    assert ordered(harness) == runs[2:3]
-    end(harness, worker, second, AttemptOutcome.FAILED)
-    assert ordered(harness) == runs[3:4]
+    assert pop_dispatched_runs(harness) == runs[:2]
+    finish_attempt(harness, worker, first)
+    assert pop_dispatched_runs(harness) == runs[2:3]
+    finish_attempt(harness, worker, second, AttemptOutcome.FAILED)
+    assert pop_dispatched_runs(harness) == runs[3:4]
 
 
 def test_tasks_waiting_for_limit_do_not_block_others(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 1)
     for _ in range(30):
         harness.submit({"a": job(limits="licence", priority=9)})
-    ordered(harness)
+    pop_dispatched_runs(harness)
     other = harness.submit({"a": job()})
-    assert ordered(harness) == [other]
+    assert pop_dispatched_runs(harness) == [other]
 
 
 def test_task_acquires_all_of_its_limits_or_none(harness: SchedulerHarness, worker: FakeWorker) -> None:
@@ -90,10 +90,10 @@ def test_task_acquires_all_of_its_limits_or_none(harness: SchedulerHarness, work
     both = harness.submit({"a": job(limits=["licence", {"name": "tape", "units": 2}])})
     tapes = submit(harness, 4, limits=["tape"])
     (dispatch, *_) = harness.dispatches
-    assert ordered(harness) == [holder, *tapes[:3]]
-    end(harness, worker, dispatch)
-    assert ordered(harness) == []
-    assert both not in ordered(harness)
+    assert pop_dispatched_runs(harness) == [holder, *tapes[:3]]
+    finish_attempt(harness, worker, dispatch)
+    assert pop_dispatched_runs(harness) == []
+    assert both not in pop_dispatched_runs(harness)
 
 
 def test_raising_limit_starts_more_tasks_and_lowering_it_stops_none(
@@ -103,25 +103,25 @@ def test_raising_limit_starts_more_tasks_and_lowering_it_stops_none(
     runs = submit(harness, 6, limits=["licence"])
     set_limit(harness, "licence", 4)
     dispatches = list(harness.dispatches)
-    assert ordered(harness) == runs[:4]
+    assert pop_dispatched_runs(harness) == runs[:4]
     set_limit(harness, "licence", 2)
     for dispatch in dispatches[:2]:
-        end(harness, worker, dispatch)
-    assert ordered(harness) == []
-    end(harness, worker, dispatches[2])
-    assert ordered(harness) == runs[4:5]
+        finish_attempt(harness, worker, dispatch)
+    assert pop_dispatched_runs(harness) == []
+    finish_attempt(harness, worker, dispatches[2])
+    assert pop_dispatched_runs(harness) == runs[4:5]
 
 
 def test_limit_usage_is_restored_after_scheduler_restart(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 2)
     runs = submit(harness, 4, limits=["licence"])
     dispatch, _ = harness.dispatches
-    ordered(harness)
+    pop_dispatched_runs(harness)
     harness.crash()
     harness.add_workers(worker)
-    assert ordered(harness) == []
-    end(harness, worker, dispatch)
-    assert ordered(harness) == runs[2:3]
+    assert pop_dispatched_runs(harness) == []
+    finish_attempt(harness, worker, dispatch)
+    assert pop_dispatched_runs(harness) == runs[2:3]
 
 
 def test_wildcard_limit_applies_to_each_matching_name_separately(harness: SchedulerHarness, worker: FakeWorker) -> None:
@@ -129,7 +129,7 @@ def test_wildcard_limit_applies_to_each_matching_name_separately(harness: Schedu
     first = harness.submit({"a": job(limits=["writer:a"])})
     harness.submit({"a": job(limits=["writer:a"])})
     other = harness.submit({"a": job(limits=["writer:b"])})
-    assert ordered(harness) == [first, other]
+    assert pop_dispatched_runs(harness) == [first, other]
 
 
 def test_call_with_limit_requires_claim(harness: SchedulerHarness) -> None:
@@ -142,13 +142,13 @@ def test_call_with_limit_requires_claim(harness: SchedulerHarness) -> None:
 
 def test_task_waiting_for_retry_releases_its_limit(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 1)
-    again = harness.submit({"a": job(limits=["licence"], retry={"count": 1, "delay": "1h"})})
+    retrying_run = harness.submit({"a": job(limits=["licence"], retry={"count": 1, "delay": "1h"})})
     other = harness.submit({"a": job(limits=["licence"])})
     (dispatch,) = harness.dispatches
-    assert ordered(harness) == [again]
-    end(harness, worker, dispatch, AttemptOutcome.FAILED)
-    assert ordered(harness) == [other]
-    assert harness.get_states(again)["a"] is TaskState.WAITING
+    assert pop_dispatched_runs(harness) == [retrying_run]
+    finish_attempt(harness, worker, dispatch, AttemptOutcome.FAILED)
+    assert pop_dispatched_runs(harness) == [other]
+    assert harness.get_states(retrying_run)["a"] is TaskState.WAITING
 
 
 def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
@@ -160,7 +160,7 @@ def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
     left = []
     for _ in range(3):
         harness.deliver()
-        left.append(sum(line.window.needs_refill for line in harness.engine.state.ready_queues))
+        left.append(sum(ready_queue.window.needs_refill for ready_queue in harness.engine.state.ready_queues))
     assert left[0] > 50
     assert left[-1] == 0
 
@@ -174,7 +174,7 @@ def test_workflow_with_too_many_ready_queues_is_rejected() -> None:
 def test_attempts_in_leaderless_shard_still_count_against_limit(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "tape", 3)
     (run,) = submit(harness, 1, limits="tape")
-    assert ordered(harness) == [run]
+    assert pop_dispatched_runs(harness) == [run]
     shard = harness.get_run(run).shard
     harness.transact(lambda tx: tx.shards.release({shard: harness.epochs[shard]}))
     stored = {one: epoch for one, epoch in harness.epochs.items() if one != shard}
@@ -191,20 +191,20 @@ def test_schedulers_each_holding_one_of_two_limits_do_not_swap_them_forever(harn
     harness.transact(lambda tx: tx.shards.acquire(tx.shards.list_all()[:1], "scheduler-b"))
     harness.transact(
         lambda tx: [
-            tx.limits.save_allocations(who, {n: LimitAllocation(c, 0, 1, 1) for n, c in caps[who].items()})
-            for who in caps
+            tx.limits.save_allocations(scheduler, {n: LimitAllocation(c, 0, 1, 1) for n, c in caps[scheduler].items()})
+            for scheduler in caps
         ]
     )
     had_both = set()
-    for who in [*caps] * 12:
-        request = {name: (LimitAllocation(wanted=1, max_units=1), cap) for name, cap in caps[who].items()}
+    for scheduler in [*caps] * 12:
+        request = {name: (LimitAllocation(wanted=1, max_units=1), cap) for name, cap in caps[scheduler].items()}
         epochs = {
-            row.shard: row.epoch for row in harness.transact(lambda tx: tx.shards.list_all()) if row.leader == who
+            row.shard: row.epoch for row in harness.transact(lambda tx: tx.shards.list_all()) if row.leader == scheduler
         }
-        found = harness.transact(partial(rebalance_allocations, scheduler=who, epochs=epochs, requests=request))
-        caps[who] = {name: cap for name, (cap, _) in found.items()}
+        found = harness.transact(partial(rebalance_allocations, scheduler=scheduler, epochs=epochs, requests=request))
+        caps[scheduler] = {name: cap for name, (cap, _) in found.items()}
         assert all(sum(own[name] for own in caps.values()) <= 1 for name in request)
-        had_both |= {who} if all(caps[who].values()) else set()
+        had_both |= {scheduler} if all(caps[scheduler].values()) else set()
     assert had_both == caps.keys()
 
 
@@ -220,15 +220,15 @@ async def test_inherited_allocation_is_rebalanced_without_demand(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limit_allocator, "_REBALANCE_INTERVAL_S", 0.01)
-    traded = asyncio.Event()
+    rebalanced = asyncio.Event()
     async with asyncio.TaskGroup() as tasks:
-        trading = tasks.create_task(
-            limit_allocator.LimitAllocator(harness.engine, harness.store, harness.epochs, traded.set).run()
+        allocator_task = tasks.create_task(
+            limit_allocator.LimitAllocator(harness.engine, harness.store, harness.epochs, rebalanced.set).run()
         )
         await asyncio.sleep(0)  # Start the allocator before the scheduler state is loaded.
         harness.engine.state.peers.others, harness.engine.state.limits.caps = frozenset({"scheduler-b"}), {"tape": 1}
-        await wait_until(traded.is_set, timeout_s=5)
-        trading.cancel()
+        await wait_until(rebalanced.is_set, timeout_s=5)
+        allocator_task.cancel()
 
 
 @pytest.mark.parametrize("state", ["of the last session", "half read"])
@@ -289,7 +289,7 @@ async def test_rebalance_does_not_raise_limit_that_was_lowered_concurrently(
 
     with monkeypatch.context() as patch:
         patch.setattr(harness.store, "transact", overtaken)
-        gives_back = await limit_allocator.LimitAllocator(
+        has_excess = await limit_allocator.LimitAllocator(
             harness.engine, harness.store, harness.epochs, bool
         )._rebalance()
-    assert (limits.caps, gives_back) == ({"tape": 1}, True)
+    assert (limits.caps, has_excess) == ({"tape": 1}, True)

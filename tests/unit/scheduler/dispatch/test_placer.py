@@ -34,10 +34,10 @@ def cluster() -> Iterator[ClusterHarness]:
 
 
 def test_tasks_waiting_for_full_workers_do_not_block_others(cluster: ClusterHarness) -> None:
-    choosy = cluster.submit(sleep_jobs(1200, 99, requires="version(cuda) >= version('12.4')"))
+    constrained = cluster.submit(sleep_jobs(1200, 99, requires="version(cuda) >= version('12.4')"))
     plain = cluster.submit(sleep_jobs(4, 99))
     cluster.run_for(2)
-    assert (workers(cluster, choosy), workers(cluster, plain)) == ({"gpu": 4}, {"cpu": 4})
+    assert (workers(cluster, constrained), workers(cluster, plain)) == ({"gpu": 4}, {"cpu": 4})
 
 
 def test_tasks_waiting_for_site_of_their_run_do_not_block_others() -> None:
@@ -83,17 +83,17 @@ def test_claim_is_refused_if_worker_attributes_changed_since_dispatch(cluster: C
 
 
 @pytest.mark.parametrize(
-    ("resources", "without_batching"), [({"gpus": 1}, 2), ({"memory": "5GiB"}, 6), ({"cpus": 3.5}, 4)]
+    ("resources", "expected_running"), [({"gpus": 1}, 2), ({"memory": "5GiB"}, 6), ({"cpus": 3.5}, 4)]
 )
 def test_jobs_consume_resources_as_well_as_slots_across_restart(
-    cluster: ClusterHarness, resources: dict[str, Any], without_batching: int
+    cluster: ClusterHarness, resources: dict[str, Any], expected_running: int
 ) -> None:
     run = cluster.submit(sleep_jobs(12, 4, resources=resources))
     cluster.run_for(1)
     cluster.first_scheduler.crash()
     cluster.send_heartbeats()
     cluster.run_for(2)
-    assert len(cluster.running) == without_batching
+    assert len(cluster.running) == expected_running
     cluster.run_for(30)
     assert (cluster.first_scheduler.get_run(run).state, cluster.first_scheduler.engine.state.attempts.resources) == (
         "succeeded",
@@ -146,11 +146,15 @@ def test_required_affinity_holds_across_scheduler_restart(cluster: ClusterHarnes
 
 
 def test_dedicated_worker_runs_only_its_own_tasks_even_behind_long_queue(cluster: ClusterHarness) -> None:
-    others, hers = cluster.submit(sleep_jobs(300, 99), "bob"), cluster.submit(sleep_jobs(2, 99), "ada")
+    others, ada_run = cluster.submit(sleep_jobs(300, 99), "bob"), cluster.submit(sleep_jobs(2, 99), "ada")
     cluster.run_for(1)
     cluster.add_worker("own", dedicated=["owner=ada"])
     cluster.run_for(3)
-    assert (workers(cluster, others), workers(cluster, hers), cluster.queued) == ({"cpu": 4, "gpu": 4}, {"own": 2}, [])
+    assert (workers(cluster, others), workers(cluster, ada_run), cluster.queued) == (
+        {"cpu": 4, "gpu": 4},
+        {"own": 2},
+        [],
+    )
 
 
 def test_only_tasks_that_finish_in_time_start_before_planned_drain() -> None:

@@ -74,20 +74,20 @@ def test_large_task_acquires_slots_and_busy_limit_simultaneously(cluster: Cluste
 
 
 @pytest.mark.parametrize(
-    ("heavy", "also", "is_kept"),
+    ("heavy", "extra_limits", "is_reserved"),
     [({}, [], True), ({"requires": "nowhere"}, [], False), ({"priority": 0}, [], False), ({}, ["writer:x"], False)],
 )
 def test_limit_is_not_reserved_needlessly(
-    cluster: ClusterHarness, heavy: dict[str, Any], also: list[str], is_kept: bool
+    cluster: ClusterHarness, heavy: dict[str, Any], extra_limits: list[str], is_reserved: bool
 ) -> None:
     cluster.apply_policy(starvation_timeout="3s")
     cluster.set_limit("tape", 2)
     cluster.submit(sleep_jobs(1, 999, limits=["tape", "writer:x"]))
     cluster.run_for(2)
-    cluster.submit(sleep_jobs(1, 1, limits=[{"name": "tape", "units": 2}, *also], **heavy))
+    cluster.submit(sleep_jobs(1, 1, limits=[{"name": "tape", "units": 2}, *extra_limits], **heavy))
     light = cluster.submit(sleep_jobs(9, 1, limits="tape"))
     cluster.run_for(15)
-    assert (len(cluster.list_starts(light)) < 9) == is_kept
+    assert (len(cluster.list_starts(light)) < 9) == is_reserved
 
 
 @pytest.mark.parametrize("schedulers", [1, 2])
@@ -158,7 +158,7 @@ class LimitFaultScenario:
         tasks = sleep_jobs(2, rng.choice((5, 10)), fails=rng.random() < 0.3, retry={"count": 1, "delay": 1}, lease=10)
         self.runs[self.cluster.submit(tasks, top={"defaults": {"limits": limits}})] = limits
 
-    def strike(self) -> None:
+    def inject_fault(self) -> None:
         cluster, harness = self.cluster, self.rng.choice(self.cluster.schedulers)
         match self.rng.choice(("crash", "move", "cancel", "rerun", "worker")):
             case "crash":
@@ -171,7 +171,7 @@ class LimitFaultScenario:
             case what:
                 cluster.send_command(self.rng.choice([*self.runs]), what)
 
-    def is_over(self) -> bool:
+    def check_limits_and_finished(self) -> bool:
         """Assert that no limit is exceeded, and return whether all runs have finished."""
         taken = {
             (limit["name"], limit["units"], one.dispatch.ref)
@@ -179,7 +179,7 @@ class LimitFaultScenario:
             for limit in self.runs[one.dispatch.run]
         }
         for name, maximum in LIMIT_SIZES.items():
-            assert sum(units for its, units, _ in taken if its == name) <= maximum
+            assert sum(units for limit_name, units, _ in taken if limit_name == name) <= maximum
         return not self.cluster.running and all(
             self.cluster.first_scheduler.transact(lambda tx: tx.runs.get_finished_flags(self.runs)).values()
         )
@@ -187,17 +187,17 @@ class LimitFaultScenario:
 
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_LIMITS", "200"))), case_count(20)))
 def test_no_limit_is_exceeded_or_leaked_under_random_faults(seed: int) -> None:
-    error = LimitFaultScenario(seed)
-    cluster = error.cluster
+    scenario = LimitFaultScenario(seed)
+    cluster = scenario.cluster
     for _ in range(4):
-        error.submit()
-        error.strike()
+        scenario.submit()
+        scenario.inject_fault()
         cluster.run_for(5)
-        error.is_over()
-    cluster.run_for(900, error.is_over)
-    assert error.is_over()
-    whole = cluster.submit(
+        scenario.check_limits_and_finished()
+    cluster.run_for(900, scenario.check_limits_and_finished)
+    assert scenario.check_limits_and_finished()
+    full_limit_run = cluster.submit(
         sleep_jobs(1, 5, limits=[{"name": name, "units": maximum} for name, maximum in LIMIT_SIZES.items()])
     )
-    cluster.run_for(200, lambda: cluster.list_starts(whole))
-    assert cluster.list_starts(whole), "a part of a limit is lost"
+    cluster.run_for(200, lambda: cluster.list_starts(full_limit_run))
+    assert cluster.list_starts(full_limit_run), "a part of a limit is lost"

@@ -14,7 +14,7 @@ from tests.support.sampling import case_count, sample
 from warrener.core.ids import get_run_shard
 
 
-def stated(cluster: ClusterHarness) -> list[float]:
+def get_reservation_bounds(cluster: ClusterHarness) -> list[float]:
     """Return the latest start time that each reservation states, in seconds from now."""
     return [
         one.vacancy.in_s
@@ -23,7 +23,7 @@ def stated(cluster: ClusterHarness) -> list[float]:
     ]
 
 
-def busy(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> ClusterHarness:
+def make_busy_cluster(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> ClusterHarness:
     cluster = ClusterHarness(schedulers, seed=seed)
     for name in "abc":
         cluster.add_worker(name)
@@ -38,10 +38,10 @@ def busy(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> Cluste
 
 @pytest.mark.parametrize("seed", sample(range(100), case_count(5)))
 def test_largest_task_starts_within_stated_bound(seed: int) -> None:
-    cluster = busy(seed)
+    cluster = make_busy_cluster(seed)
     heavy = cluster.submit({"heavy": sleep_job(1, slots=4, priority=cluster.rng.choice((0, 9)))})
-    cluster.run_for(30, lambda: stated(cluster) or cluster.list_starts(heavy))
-    bound_s = cluster.now_s + max(stated(cluster), default=0)
+    cluster.run_for(30, lambda: get_reservation_bounds(cluster) or cluster.list_starts(heavy))
+    bound_s = cluster.now_s + max(get_reservation_bounds(cluster), default=0)
     assert bound_s - cluster.now_s <= 11
     cluster.run_for(15, lambda: cluster.list_starts(heavy))
     assert cluster.list_starts(heavy)[0].at_s <= bound_s
@@ -49,7 +49,7 @@ def test_largest_task_starts_within_stated_bound(seed: int) -> None:
 
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_large_tasks_start_without_time_estimates_while_small_tasks_continue(schedulers: int) -> None:
-    cluster = busy(schedulers=schedulers, timeouts=False)
+    cluster = make_busy_cluster(schedulers=schedulers, timeouts=False)
     before = len(cluster.starts)
     cluster.submit({"giant": sleep_job(1, slots=5, priority=9)})
     heavy = cluster.submit(sleep_jobs(3, 1, slots=4, priority=8))
@@ -104,7 +104,7 @@ def test_reservation_ends_when_its_worker_dies(cluster: ClusterHarness) -> None:
     cluster.kill("a")
     cluster.add_worker("b")
     cluster.run_for(2)
-    assert (names(cluster), stated(cluster)) == (["heavy"], [])
+    assert (names(cluster), get_reservation_bounds(cluster)) == (["heavy"], [])
 
 
 def test_schedulers_share_workers_that_tasks_of_both_require() -> None:
@@ -131,10 +131,10 @@ def test_reservations_use_at_most_half_of_workers_except_for_higher_priority() -
         cluster.submit(sleep_jobs(1, 999, requires=f"worker == '{name}'"))
     cluster.submit({f"t{n}": sleep_job(1, slots=4, requires=f"slots > {n}") for n in range(4)}, priority=0)
     cluster.run_for(2)
-    assert len(stated(cluster)) == 2
+    assert len(get_reservation_bounds(cluster)) == 2
     cluster.submit(sleep_jobs(1, 1, slots=4, requires="slots > 0"), priority=9)
     cluster.run_for(2)
-    assert len(stated(cluster)) == 3
+    assert len(get_reservation_bounds(cluster)) == 3
 
 
 def test_scheduler_requests_no_more_slots_than_its_tasks_can_use() -> None:

@@ -20,7 +20,7 @@ FILES = {"argv": ["x"], "outputs": ["x"]}
 STAGE = {"stage": [{"from": "x", "to": "file:/x"}]}
 
 
-def hired(
+def add_site_worker(
     harness: SchedulerHarness, site: str, kind: TaskKind = TaskKind.JOB, *, target: str = "", directory: str = ""
 ) -> FakeWorker:
     worker = FakeWorker(f"{kind}{target}-{site}", kind, site=site)
@@ -30,28 +30,28 @@ def hired(
     return worker
 
 
-def done(harness: SchedulerHarness, worker: FakeWorker, name: str) -> ClaimGrant:
+def complete_task(harness: SchedulerHarness, worker: FakeWorker, name: str) -> ClaimGrant:
     grant = harness.grant(worker, harness.last_dispatch(name))
     harness.deliver(worker.report(grant))
     return grant
 
 
 def test_job_runs_at_its_specified_site_and_receives_site_of_run_files(harness: SchedulerHarness) -> None:
-    east, west = hired(harness, "east"), hired(harness, "west")
+    east, west = add_site_worker(harness, "east"), add_site_worker(harness, "west")
     tasks = {"a": job(), "b": {"needs": ["a"], "site": "west", "job": FILES}, "c": {"needs": ["b"], "job": FILES}}
     run = submit_run(harness, tasks)
-    done(harness, east, "a")
+    complete_task(harness, east, "a")
     harness.deliver(east.claim(harness.last_dispatch("b")))
     assert east.refusals
-    assert done(harness, west, "b").run_site == RunSite(name="east", site_dir_id="east")
+    assert complete_task(harness, west, "b").run_site == RunSite(name="east", site_dir_id="east")
     assert harness.get_task(run, 2).worker == east.name
-    assert done(harness, east, "c").run_site is None
+    assert complete_task(harness, east, "c").run_site is None
 
 
 def test_job_lost_after_restart_has_same_ready_queue_in_memory_and_database(
     harness: SchedulerHarness,
 ) -> None:
-    run, _ = harness.start_job(hired(harness, "east"))
+    run, _ = harness.start_job(add_site_worker(harness, "east"))
     harness.crash()
     harness.advance(seconds=700)
     row = harness.get_task(run)
@@ -59,16 +59,20 @@ def test_job_lost_after_restart_has_same_ready_queue_in_memory_and_database(
 
 
 def test_sites_sharing_directory_need_no_file_transfer(harness: SchedulerHarness) -> None:
-    east, hpc = hired(harness, "east"), hired(harness, "login", target="hpc", directory="east")
+    east, hpc = add_site_worker(harness, "east"), add_site_worker(harness, "login", target="hpc", directory="east")
     submit_run(harness, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
-    done(harness, east, "a")
-    assert done(harness, hpc, "b").run_site is None
+    complete_task(harness, east, "a")
+    assert complete_task(harness, hpc, "b").run_site is None
 
 
 def test_job_for_target_is_sent_to_worker_at_site_of_run(harness: SchedulerHarness) -> None:
-    east, near, _ = hired(harness, "east"), hired(harness, "east", target="hpc"), hired(harness, "west", target="hpc")
+    east, near, _ = (
+        add_site_worker(harness, "east"),
+        add_site_worker(harness, "east", target="hpc"),
+        add_site_worker(harness, "west", target="hpc"),
+    )
     run = submit_run(harness, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
-    done(harness, east, "a")
+    complete_task(harness, east, "a")
     assert harness.get_task(run, 1).worker == near.name
 
 
@@ -82,9 +86,9 @@ def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
     harness: SchedulerHarness, more: dict[str, Any], top: dict[str, Any], site: str
 ) -> None:
     hpc, _, _ = (
-        hired(harness, "west", target="hpc"),
-        hired(harness, "east", TaskKind.STAGE),
-        hired(harness, "nord", TaskKind.STAGE),
+        add_site_worker(harness, "west", target="hpc"),
+        add_site_worker(harness, "east", TaskKind.STAGE),
+        add_site_worker(harness, "nord", TaskKind.STAGE),
     )
     run = submit_run(harness, {"a": {"job": FILES | {"target": "hpc"}}, **more}, **top)
     grant = harness.grant(hpc, harness.last_dispatch("a"))
@@ -94,7 +98,7 @@ def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
 
 @pytest.mark.parametrize("site", ["west", "misspelt"])
 def test_tasks_waiting_for_their_site_do_not_block_others(harness: SchedulerHarness, site: str) -> None:
-    east, west = hired(harness, "east"), hired(harness, "west")
+    east, west = add_site_worker(harness, "east"), add_site_worker(harness, "west")
     harness.submit({f"t{n}": job(site=site, priority=9) for n in range(MAX_STEPS + 10)})
     harness.crash()
     harness.deliver(east.heartbeat(), west.heartbeat())
@@ -105,9 +109,9 @@ def test_tasks_waiting_for_their_site_do_not_block_others(harness: SchedulerHarn
 
 @pytest.mark.parametrize(("named", "slots"), [({"site": "west"}, 4), ({}, 1)])
 def test_full_site_does_not_leave_other_site_idle(harness: SchedulerHarness, named: dict[str, str], slots: int) -> None:
-    east, west = hired(harness, "east"), hired(harness, "west")
+    east, west = add_site_worker(harness, "east"), add_site_worker(harness, "west")
     harness.submit({"a": job(**named)} | {f"t{n}": job(needs=["a"], slots=slots, **named) for n in range(250)})
-    done(harness, west, "a")
+    complete_task(harness, west, "a")
     for _ in range(4):
         harness.advance(seconds=1)
         harness.deliver(east.heartbeat(), west.heartbeat())
@@ -116,7 +120,7 @@ def test_full_site_does_not_leave_other_site_idle(harness: SchedulerHarness, nam
 
 
 def test_generated_tasks_cannot_move_run_directory(harness: SchedulerHarness) -> None:
-    east, _ = hired(harness, "east"), hired(harness, "west", TaskKind.STAGE)
+    east, _ = add_site_worker(harness, "east"), add_site_worker(harness, "west", TaskKind.STAGE)
     run = harness.submit({"a": job(generates_tasks=True)})
     harness.deliver(
         east.report(harness.grant(east, harness.last_dispatch("a")), output={"tasks": {"b": STAGE | {"site": "west"}}})
@@ -127,7 +131,7 @@ def test_generated_tasks_cannot_move_run_directory(harness: SchedulerHarness) ->
 
 
 def test_worker_message_for_lost_attempt_is_recorded(harness: SchedulerHarness) -> None:
-    west = hired(harness, "west")
+    west = add_site_worker(harness, "west")
     _, grant = harness.start_job(west)
     harness.deliver(west.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST, message="its node has failed"))
     assert [one.message for one in harness.transact(lambda tx: tx.tasks.list_attempts(grant.task))] == [

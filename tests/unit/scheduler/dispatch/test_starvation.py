@@ -19,7 +19,7 @@ from warrener.workflow.scheduling_policy import parse_scheduling_policy
 from warrener_services.gateway.explain.placement import PlacementExplainer
 
 
-def two_workers(**file: Any) -> ClusterHarness:
+def make_two_worker_cluster(**file: Any) -> ClusterHarness:
     cluster = ClusterHarness(**file)
     cluster.add_worker("a", 3)
     cluster.add_worker("b", 3)
@@ -46,7 +46,7 @@ def wait_under_load(cluster: ClusterHarness, task: dict[str, Any], load: dict[st
 
 @pytest.mark.parametrize(("slots", "schedulers"), [(1, 1), (3, 1), (3, 2)])
 def test_short_task_is_not_starved_by_longer_tasks_of_newer_runs(slots: int, schedulers: int) -> None:
-    cluster = two_workers(schedulers=schedulers)
+    cluster = make_two_worker_cluster(schedulers=schedulers)
     assert cluster.list_starts(
         wait_under_load(
             cluster, sleep_job(1, slots=slots, expected_duration="100ms"), {"expected_duration": 2, "timeout": 20}, 15
@@ -56,12 +56,12 @@ def test_short_task_is_not_starved_by_longer_tasks_of_newer_runs(slots: int, sch
 
 @pytest.mark.parametrize("slots", [1, 3])
 def test_task_without_deadline_is_not_starved_by_tasks_with_deadlines(slots: int) -> None:
-    cluster = two_workers()
+    cluster = make_two_worker_cluster()
     assert cluster.list_starts(wait_under_load(cluster, sleep_job(1, slots=slots), {"deadline": "1h"}, 20))
 
 
 def test_lifo_class_overtakes_task_only_until_starvation_timeout() -> None:
-    cluster = two_workers(classes={"default": {"order": "lifo"}}, starvation_timeout="6s")
+    cluster = make_two_worker_cluster(classes={"default": {"order": "lifo"}}, starvation_timeout="6s")
     assert cluster.list_starts(wait_under_load(cluster, sleep_job(1), {}, 18))
 
 

@@ -11,10 +11,10 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.workflow.planning.definition import WorkflowDefinition
 
-FAR = {"job": {"argv": ["true"], "target": "hpc"}}
+HPC_JOB = {"job": {"argv": ["true"], "target": "hpc"}}
 
 
-def at(target: str, name: str, site: str) -> FakeWorker:
+def make_target_worker(target: str, name: str, site: str) -> FakeWorker:
     worker = FakeWorker(name, TaskKind.JOB, site=site)
     worker.apps = [target]
     return worker
@@ -23,9 +23,9 @@ def at(target: str, name: str, site: str) -> FakeWorker:
 def test_job_is_sent_to_workers_of_its_target_regardless_of_run_site(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    cluster = at("hpc", "job-hpc", "far")
+    cluster = make_target_worker("hpc", "job-hpc", "far")
     harness.add_workers(cluster)
-    run = harness.submit({"a": job(), "b": FAR | {"needs": ["a"]}, "c": job(needs=["b"])})
+    run = harness.submit({"a": job(), "b": HPC_JOB | {"needs": ["a"]}, "c": job(needs=["b"])})
     first = harness.last_dispatch("a")
     harness.deliver(cluster.claim(first))
     assert cluster.refusals, "it takes only what names its target"
@@ -37,7 +37,7 @@ def test_job_is_sent_to_workers_of_its_target_regardless_of_run_site(
 
 
 def test_job_waits_for_worker_of_its_target(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"b": FAR})
+    run = harness.submit({"b": HPC_JOB})
     harness.advance(seconds=30)
     harness.deliver(worker.heartbeat())
     assert harness.get_task(run).state in (TaskState.READY, TaskState.DISPATCHED)
@@ -51,19 +51,22 @@ def test_invalid_target_name_is_rejected(name: str) -> None:
 
 
 def test_paused_target_gets_no_jobs_until_resumed(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    cluster = at("hpc", "job-hpc", "far")
+    cluster = make_target_worker("hpc", "job-hpc", "far")
     harness.add_workers(cluster)
     harness.drain("target", "hpc", "maintenance")
     harness.advance(seconds=1)
     assert [(limit.slots, limit.reason) for limit in cluster.limits] == [
         (0, "its target was paused by anna: maintenance")
     ]
-    far, near = harness.submit({"a": FAR}), harness.submit({"a": job()})
-    assert (harness.get_task(far).state, harness.get_task(near).state) == (TaskState.READY, TaskState.DISPATCHED)
+    remote_run, local_run = harness.submit({"a": HPC_JOB}), harness.submit({"a": job()})
+    assert (harness.get_task(remote_run).state, harness.get_task(local_run).state) == (
+        TaskState.READY,
+        TaskState.DISPATCHED,
+    )
     harness.transact(lambda tx: tx.suspensions.delete("target", "hpc"))
     harness.advance(seconds=1)
     harness.deliver(cluster.heartbeat())
-    assert harness.get_task(far).state == TaskState.DISPATCHED
+    assert harness.get_task(remote_run).state == TaskState.DISPATCHED
 
 
 def test_pausing_default_target_stops_jobs_without_target(harness: SchedulerHarness, worker: FakeWorker) -> None:

@@ -178,9 +178,9 @@ def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness,
     )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "b": TaskState.DISPATCHED, "c": TaskState.WAITING}
-    again = harness.last_dispatch("b")
-    assert again.attempt == 2
-    harness.deliver(call_worker.report(again))
+    second_dispatch = harness.last_dispatch("b")
+    assert second_dispatch.attempt == 2
+    harness.deliver(call_worker.report(second_dispatch))
     assert harness.last_dispatch("c").body["args"] == {"x": 7}
     harness.deliver(call_worker.report(harness.last_dispatch("c")))
     assert harness.get_run(run).state == RunState.SUCCEEDED

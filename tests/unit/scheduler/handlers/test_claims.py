@@ -32,7 +32,7 @@ def test_unclaimed_dispatch_is_requeued_without_using_retry(harness: SchedulerHa
 
 
 def test_attempt_is_granted_only_to_first_claimant(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    other, reborn = FakeWorker("job-b", TaskKind.JOB), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
+    other, restarted = FakeWorker("job-b", TaskKind.JOB), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     harness.add_workers(other)
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
@@ -42,9 +42,9 @@ def test_attempt_is_granted_only_to_first_claimant(harness: SchedulerHarness, wo
     assert (other.grants, other.refusals) == ([], [(dispatch.ref, "another worker holds it")])
     # The worker may repeat its claim in case the reply was lost.
     assert harness.grant(worker, dispatch).token == grant.token
-    harness.workers["job-a"] = reborn
-    harness.deliver(reborn.claim(dispatch))
-    assert (reborn.grants, reborn.refusals) == ([], [(dispatch.ref, "another worker holds it")])
+    harness.workers["job-a"] = restarted
+    harness.deliver(restarted.claim(dispatch))
+    assert (restarted.grants, restarted.refusals) == ([], [(dispatch.ref, "another worker holds it")])
 
 
 def test_two_claims_in_one_tick_produce_one_grant(harness: SchedulerHarness, worker: FakeWorker) -> None:
@@ -86,8 +86,8 @@ def test_claims_for_shards_of_other_schedulers_are_forwarded(harness: SchedulerH
 
 def test_claim_for_nonexistent_shard_is_not_forwarded(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.submit({"a": job()})
-    strange = harness.last_dispatch().model_copy(update={"run": "0" * 8 + "zzz" + "0" * 5})
-    harness.deliver(worker.claim(strange))
+    invalid_dispatch = harness.last_dispatch().model_copy(update={"run": "0" * 8 + "zzz" + "0" * 5})
+    harness.deliver(worker.claim(invalid_dispatch))
     assert harness.effects.reliable_messages == []
 
 
@@ -104,8 +104,8 @@ def test_first_claim_sets_run_site_when_tasks_are_claimed_at_two_sites(harness: 
 
 def test_worker_without_heartbeat_must_return_dispatch_to_queue(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
-    stranger = FakeWorker("job-z", TaskKind.JOB)
-    harness.deliver(stranger.claim(harness.last_dispatch()))
+    unknown_worker = FakeWorker("job-z", TaskKind.JOB)
+    harness.deliver(unknown_worker.claim(harness.last_dispatch()))
     harness.advance(seconds=3)
     (answer,) = [one for one in harness.effects.best_effort_messages if one.routing_key == "worker-replies.job-z"]
     assert [refusal.requeue for refusal in decode(answer.kind, answer.body, SchedulerReply).rejections] == [True]

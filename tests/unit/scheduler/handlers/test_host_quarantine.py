@@ -18,7 +18,7 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.fleet.quarantine import INITIAL_QUARANTINE, record_host_failure
 
 
-def fail_at(harness: SchedulerHarness, worker: FakeWorker, runs: int, **report: Any) -> list[RunId]:
+def fail_jobs_on(harness: SchedulerHarness, worker: FakeWorker, runs: int, **report: Any) -> list[RunId]:
     """Submit `runs` jobs one after another, and report each as failed by the worker."""
     found = []
     for _ in range(runs):
@@ -32,7 +32,7 @@ def test_full_disk_quarantines_host_and_successful_probe_releases_it(harness: Sc
     one = make_job_worker("one", slots=4)
     harness.add_workers(one, make_job_worker("two", slots=0))
     other = make_job_worker("other", slots=4)
-    fail_at(harness, one, 3, cause=FailureCause.ERROR, message="no space left on device", blames_host=True)
+    fail_jobs_on(harness, one, 3, cause=FailureCause.ERROR, message="no space left on device", blames_host=True)
     harness.deliver(other.heartbeat(), one.heartbeat())
     harness.advance(seconds=1)
     assert 0 in one.slot_limits
@@ -56,7 +56,7 @@ def test_full_disk_quarantines_host_and_successful_probe_releases_it(harness: Sc
 def test_exit_code_of_user_command_does_not_count_against_host(harness: SchedulerHarness) -> None:
     one = make_job_worker("one")
     harness.add_workers(one, make_job_worker("two"))
-    fail_at(harness, one, 10, cause=FailureCause.EXIT, exit_code=1, message="it ended with exit code 1")
+    fail_jobs_on(harness, one, 10, cause=FailureCause.EXIT, exit_code=1, message="it ended with exit code 1")
     harness.advance(seconds=1)
     assert not one.limits
 
@@ -71,13 +71,13 @@ def test_task_that_repeatedly_kills_its_worker_counts_once_against_host(
         harness.advance(seconds=1)
         harness.grant(worker, harness.last_dispatch("a"))
         harness.expire_other_workers(other_worker)
-    (penalty,) = harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    assert (penalty.host, penalty.failure_count) == ("w", 1)
+    (quarantine,) = harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    assert (quarantine.host, quarantine.failure_count) == ("w", 1)
 
 
-@pytest.mark.parametrize(("after_s", "strikes"), [(1, 1), (-1, 2)])
+@pytest.mark.parametrize(("after_s", "expected_failures"), [(1, 1), (-1, 2)])
 def test_host_failure_recorded_since_last_heartbeat_covers_worker_death(
-    harness: SchedulerHarness, other_worker: FakeWorker, after_s: int, strikes: int
+    harness: SchedulerHarness, other_worker: FakeWorker, after_s: int, expected_failures: int
 ) -> None:
     worker = make_job_worker("w")
     harness.add_workers(worker)
@@ -88,8 +88,8 @@ def test_host_failure_recorded_since_last_heartbeat_covers_worker_death(
     )
     harness.expire_other_workers(other_worker)
     assert [
-        penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [strikes]
+        quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [expected_failures]
 
 
 def test_host_that_dies_with_three_workers_counts_one_failure(
@@ -106,7 +106,7 @@ def test_host_that_dies_with_three_workers_counts_one_failure(
     ] == [("meadow", 1)]
 
 
-def come_back(harness: SchedulerHarness, name: str, instance_id: str, ended: str, held: ClaimGrant) -> None:
+def restart_worker(harness: SchedulerHarness, name: str, instance_id: str, ended: str, held: ClaimGrant) -> None:
     """Start a new worker instance on the shared test host, and report the attempt that instance `ended` held."""
     worker = harness.workers[name] = make_job_worker(name, instance_id=instance_id, slots=8)
     worker.host = "meadow"
@@ -129,7 +129,7 @@ def test_host_that_restarts_quickly_with_three_workers_counts_one_failure(
     if with_its_scheduler:
         harness.crash()
     for name, grant in held.items():
-        come_back(harness, name, f"c{name}", f"b{name}", grant)
+        restart_worker(harness, name, f"c{name}", f"b{name}", grant)
     assert [
         (one.host, one.failure_count) for one in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
     ] == [("meadow", 1)]
@@ -143,9 +143,9 @@ def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarne
     earlier = record_host_failure(None, "meadow", "its disk is full", harness.now - timedelta(seconds=1))
     run_sync(harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[earlier])))))
     harness.advance(seconds=15)
-    come_back(harness, "w", "b2", "b1", grant)
+    restart_worker(harness, "w", "b2", "b1", grant)
     assert [
-        penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+        quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
     ] == [2]
 
 
@@ -156,9 +156,10 @@ def test_each_instance_in_crash_loop_counts_even_with_single_heartbeat(harness: 
     for instance in (1, 2, 3):
         harness.submit({f"t{instance}": job()})
         held = harness.grant(harness.workers["w"], harness.last_dispatch(f"t{instance}"))
-        come_back(harness, "w", f"b{instance}", f"b{instance - 1}", held)
+        restart_worker(harness, "w", f"b{instance}", f"b{instance - 1}", held)
         assert [
-            penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+            quarantine.failure_count
+            for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
         ] == [instance]
 
 
@@ -175,11 +176,11 @@ def test_restart_counts_once_when_old_and_new_heartbeats_arrive_together(harness
     harness.now += timedelta(seconds=8)
     harness.deliver(*before, *after)
     assert [
-        penalty.failure_count for penalty in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+        quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
     ] == [1]
 
 
-def stage_at(
+def run_staging_on(
     harness: SchedulerHarness, worker: FakeWorker, outcome: AttemptOutcome, *, workflow: str, **more: Any
 ) -> None:
     harness.submit({workflow: {"stage": [{"from": "file:/tmp/x", "to": "x"}]}})
@@ -189,9 +190,9 @@ def stage_at(
 def test_staging_failures_count_against_host_if_other_hosts_succeed(harness: SchedulerHarness) -> None:
     one, two = FakeWorker("one", TaskKind.STAGE), FakeWorker("two", TaskKind.STAGE)
     harness.add_workers(one, two)
-    stage_at(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")
+    run_staging_on(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")
     for name in ("b", "c", "d"):
-        stage_at(
+        run_staging_on(
             harness, one, AttemptOutcome.FAILED, workflow=name, cause=FailureCause.STAGE, message="no route to host"
         )
     harness.advance(seconds=1)
@@ -201,10 +202,10 @@ def test_staging_failures_count_against_host_if_other_hosts_succeed(harness: Sch
 def test_staging_failures_on_all_hosts_count_against_none(harness: SchedulerHarness) -> None:
     one, two = FakeWorker("one", TaskKind.STAGE), FakeWorker("two", TaskKind.STAGE)
     harness.add_workers(one, two)
-    stage_at(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")
+    run_staging_on(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")
     for name in ("b", "c", "d"):
         for worker in (two, one):
-            stage_at(
+            run_staging_on(
                 harness,
                 worker,
                 AttemptOutcome.FAILED,

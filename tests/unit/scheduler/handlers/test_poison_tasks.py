@@ -24,7 +24,7 @@ from warrener.messages.heartbeats import EndedInstance
 from warrener.messages.reports import AttemptOutcome, Claim
 
 
-def die_with(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWorker) -> None:
+def crash_worker_running(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWorker) -> None:
     """Start a new worker, grant it the task, and let the worker die."""
     worker = make_job_worker(f"w{number}", instance_id=f"b{number}")
     harness.add_workers(worker)
@@ -36,9 +36,9 @@ def die_with(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWo
 def test_task_that_crashes_three_workers_is_poison(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job(retry=5)})
     for number in (1, 2):
-        die_with(harness, "a", number, alive=other_worker)
+        crash_worker_running(harness, "a", number, alive=other_worker)
         assert harness.get_states(run) == {"a": TaskState.READY}
-    die_with(harness, "a", 3, alive=other_worker)
+    crash_worker_running(harness, "a", 3, alive=other_worker)
     task = harness.get_task(run)
     assert (task.state, task.cause, task.tries) == (TaskState.FAILED, FailureCause.POISON, 0)
     assert task.message == (
@@ -51,25 +51,25 @@ def test_task_that_crashes_three_workers_is_poison(harness: SchedulerHarness, ot
 
 def test_worker_crash_count_survives_scheduler_restart(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
-    die_with(harness, "a", 1, alive=other_worker)
-    die_with(harness, "a", 2, alive=other_worker)
+    crash_worker_running(harness, "a", 1, alive=other_worker)
+    crash_worker_running(harness, "a", 2, alive=other_worker)
     harness.crash()
     harness.deliver(other_worker.heartbeat())
-    die_with(harness, "a", 3, alive=other_worker)
+    crash_worker_running(harness, "a", 3, alive=other_worker)
     assert harness.get_task(run).cause == FailureCause.POISON
 
 
 def test_manual_retry_of_poison_task_resets_crash_count(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     for number in (1, 2, 3):
-        die_with(harness, "a", number, alive=other_worker)
+        crash_worker_running(harness, "a", number, alive=other_worker)
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=1)
     assert [alert.resolved for alert in harness.alerts if alert.kind == "task-poison"] == [False, True]
     for number in (4, 5):
-        die_with(harness, "a", number, alive=other_worker)
+        crash_worker_running(harness, "a", number, alive=other_worker)
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
@@ -105,15 +105,15 @@ def test_direct_call_that_crashed_worker_is_retried_unbatched_with_claim(harness
     instance = EndedInstance(
         run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b1", token=dispatch.token
     )
-    again = FakeWorker("one", instance_id="b2")
-    harness.deliver(again.heartbeat(ended_instances=[instance]))
-    harness.deliver(again.heartbeat(ended_instances=[instance]))
+    restarted = FakeWorker("one", instance_id="b2")
+    harness.deliver(restarted.heartbeat(ended_instances=[instance]))
+    harness.deliver(restarted.heartbeat(ended_instances=[instance]))
     harness.advance(seconds=1)
     assert sorted(harness.routes) == [("call.demo", ["near"], False), ("worker.one", ["die"], True)]
-    assert [death.instance_id for death in harness.engine.state.crashes.by_task[TaskRef(run, dispatch.n)]] == ["b1"]
+    assert [crash.instance_id for crash in harness.engine.state.crashes.by_task[TaskRef(run, dispatch.n)]] == ["b1"]
 
 
-def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
+def crash_instance_running_call(harness: SchedulerHarness, number: int, **more: Any) -> None:
     """Start the call on worker instance `number`, and have the next instance report that it died."""
     worker = FakeWorker("one", instance_id=f"b{number}")
     harness.workers["one"] = worker
@@ -128,7 +128,7 @@ def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
 def test_call_is_retried_in_isolation_before_it_is_poison(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(once=True)})
     for number in range(1, 4):
-        dies_of(harness, number, supports_isolation=True)
+        crash_instance_running_call(harness, number, supports_isolation=True)
     dispatch = harness.last_dispatch("a")
     assert (dispatch.attempt, dispatch.isolated) == (4, True)
     worker = harness.workers["one"] = FakeWorker("one", instance_id="b4")
@@ -146,27 +146,27 @@ def test_call_is_retried_in_isolation_before_it_is_poison(harness: SchedulerHarn
 def test_worker_restarts_during_long_call_do_not_fail_it(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(once=True)})
     for number in range(1, 10):
-        dies_of(harness, number, supports_isolation=True)
+        crash_instance_running_call(harness, number, supports_isolation=True)
     worker = harness.workers["one"] = FakeWorker("one", instance_id="b10")
     harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("a"))))
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED}
 
 
-def falls_silent_and_comes_back(harness: SchedulerHarness, worker: FakeWorker, speaks: str) -> bool:
+def miss_heartbeats_and_return(harness: SchedulerHarness, worker: FakeWorker, worker_behavior: str) -> bool:
     """Have the worker start a call, miss heartbeats past the timeout, and return.
 
     Returns whether the call was dispatched to run in its own process.
     """
     dispatch = harness.last_dispatch("a")
-    if speaks == "claims":
+    if worker_behavior == "claims":
         harness.grant(worker, dispatch)
     for _ in range(4):
         harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() / 3)
         harness.deliver(harness.workers["witness"].heartbeat())
     harness.deliver(worker.heartbeat())
-    if speaks == "reports late":
+    if worker_behavior == "reports late":
         harness.deliver(worker.report(dispatch))
-    elif speaks == "claims late":
+    elif worker_behavior == "claims late":
         claims = worker.claim(dispatch)
         harness.deliver(
             claims.model_copy(update={"claims": [claims.claims[0].model_copy(update={"token": dispatch.token})]})
@@ -175,17 +175,17 @@ def falls_silent_and_comes_back(harness: SchedulerHarness, worker: FakeWorker, s
     return dispatch.isolated
 
 
-@pytest.mark.parametrize("speaks", ["claims", "claims late", "reports late"])
+@pytest.mark.parametrize("worker_behavior", ["claims", "claims late", "reports late"])
 def test_call_that_makes_its_worker_unresponsive_is_isolated(
-    harness: SchedulerHarness, other_worker: FakeWorker, speaks: str
+    harness: SchedulerHarness, other_worker: FakeWorker, worker_behavior: str
 ) -> None:
     del other_worker
-    worker, once = FakeWorker("one"), speaks == "claims"
+    worker, once = FakeWorker("one"), worker_behavior == "claims"
     harness.add_workers(worker)
     run = harness.submit({"a": call(once=once)})
-    apart = [falls_silent_and_comes_back(harness, worker, speaks) for _ in range(8)]
-    assert apart == sorted(apart)
-    assert 5 <= apart.index(True) <= 6
+    isolated = [miss_heartbeats_and_return(harness, worker, worker_behavior) for _ in range(8)]
+    assert isolated == sorted(isolated)
+    assert 5 <= isolated.index(True) <= 6
     dispatch = harness.last_dispatch("a")
     harness.deliver(
         worker.report(
@@ -227,11 +227,11 @@ def test_call_that_often_failed_or_went_unclaimed_is_not_isolated(
 
 @pytest.mark.usefixtures("without_backoff")
 def test_isolated_retry_is_skipped_after_ten_crashes_or_if_unsupported(harness: SchedulerHarness) -> None:
-    for isolates, deaths in ((True, 10), (False, 3)):
+    for isolates, crashes in ((True, 10), (False, 3)):
         run = harness.submit({"a": call(once=True)})
-        for number in range(1, deaths + 1):
+        for number in range(1, crashes + 1):
             assert harness.get_states(run) != {"a": TaskState.FAILED}
-            dies_of(harness, 100 * deaths + number, supports_isolation=isolates)
+            crash_instance_running_call(harness, 100 * crashes + number, supports_isolation=isolates)
         assert harness.get_task(run).cause == FailureCause.POISON
 
 
@@ -267,7 +267,7 @@ def test_no_crash_is_counted_when_all_workers_are_silent(harness: SchedulerHarne
 def test_crash_is_not_counted_if_worker_instance_returns(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     for number in range(1, 6):
-        die_with(harness, "a", number, alive=other_worker)
+        crash_worker_running(harness, "a", number, alive=other_worker)
         harness.deliver(make_job_worker(f"w{number}", instance_id=f"b{number}").heartbeat(state="draining"))
     assert harness.get_states(run) == {"a": TaskState.READY}
 
@@ -344,9 +344,9 @@ def test_task_from_crashed_worker_avoids_workers_that_missed_heartbeat(
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
 
-@pytest.mark.parametrize(("beats", "goes_to"), [(True, "worker.two"), (False, "worker.three")])
+@pytest.mark.parametrize(("sends_heartbeats", "expected_queue"), [(True, "worker.two"), (False, "worker.three")])
 def test_dispatch_addressed_to_worker_waits_while_worker_sends_heartbeats(
-    beats: bool, goes_to: str, harness: SchedulerHarness, other_worker: FakeWorker
+    sends_heartbeats: bool, expected_queue: str, harness: SchedulerHarness, other_worker: FakeWorker
 ) -> None:
     one, two, three = (
         make_job_worker("one"),
@@ -361,8 +361,8 @@ def test_dispatch_addressed_to_worker_waits_while_worker_sends_heartbeats(
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
     for _ in range(3):
         harness.advance(seconds=7)
-        harness.deliver(three.heartbeat(), *([two.heartbeat()] if beats else []))
-    assert harness.routes[-1][0] == goes_to
+        harness.deliver(three.heartbeat(), *([two.heartbeat()] if sends_heartbeats else []))
+    assert harness.routes[-1][0] == expected_queue
 
 
 @pytest.mark.usefixtures("without_backoff")

@@ -185,13 +185,17 @@ def test_report_for_quarantined_task_gets_no_receipt_so_worker_resends_it(
 ) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
-    was = harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"SELECT {column} FROM tasks").scalar_one())
+    original_value = harness.transact(
+        lambda tx: tx.tasks._connection.exec_driver_sql(f"SELECT {column} FROM tasks").scalar_one()
+    )
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = 'broken'"))
     harness.crash()
     harness.add_workers(worker)
     harness.deliver(worker.report(grant))
     assert worker.receipts == []
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = ?", (was,)))
+    harness.transact(
+        lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = ?", (original_value,))
+    )
     harness.crash()
     harness.deliver(worker.report(grant))
     assert [receipt.applied for receipt in worker.receipts] == [True]

@@ -33,7 +33,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     return found[-1].problem
 
 
-def end(harness: SchedulerHarness, call_worker: FakeWorker, *names: str, output: Any = None) -> None:
+def succeed(harness: SchedulerHarness, call_worker: FakeWorker, *names: str, output: Any = None) -> None:
     for name in names:
         harness.deliver(call_worker.report(harness.last_dispatch(name), output=output))
 
@@ -46,7 +46,7 @@ def fail(harness: SchedulerHarness, call_worker: FakeWorker, name: str) -> None:
 
 def test_rerun_includes_all_downstream_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
-    end(harness, call_worker, "a", "b", "c", "d", output=1)
+    succeed(harness, call_worker, "a", "b", "c", "d", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"]) is None
     assert harness.get_states(run) == {
         "a": TaskState.DISPATCHED,
@@ -54,9 +54,9 @@ def test_rerun_includes_all_downstream_tasks(harness: SchedulerHarness, call_wor
         "c": TaskState.WAITING,
         "d": TaskState.SUCCEEDED,
     }
-    end(harness, call_worker, "a", output=2)
+    succeed(harness, call_worker, "a", output=2)
     assert harness.last_dispatch("b").body["args"] == {"x": 2}
-    end(harness, call_worker, "b", "c")
+    succeed(harness, call_worker, "b", "c")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     first = harness.get_task(run).ref
     assert [one.transition for one in harness.transact(lambda tx: tx.tasks.list_attempts(first))] == ["succeed"]
@@ -67,7 +67,7 @@ def test_large_run_allows_rerun_only_after_it_has_finished(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = harness.submit(CHAIN)
-    end(harness, call_worker, "a", output=1)
+    succeed(harness, call_worker, "a", output=1)
     with force_chunking(monkeypatch, max_tasks=3):
         problems = [
             send_command(harness, run, "rerun", tasks=["a"], cancel=True),
@@ -81,7 +81,7 @@ def test_large_run_allows_rerun_only_after_it_has_finished(
         assert send_command(harness, run, "skip", tasks=["c"]) is None, "what has not begun can be passed over"
         fail(harness, call_worker, "b")
         assert send_command(harness, run, "skip", tasks=["b"]) == problems[0]
-        end(harness, call_worker, "d")
+        succeed(harness, call_worker, "d")
         command = NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')
         harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
         for _ in range(9):
@@ -93,7 +93,7 @@ def test_single_task_rerun_leaves_downstream_tasks_unchanged(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit(CHAIN)
-    end(harness, call_worker, "a", "b", "c", "d", output=1)
+    succeed(harness, call_worker, "a", "b", "c", "d", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True) is None
     assert harness.get_states(run) == {
         "a": TaskState.DISPATCHED,
@@ -101,7 +101,7 @@ def test_single_task_rerun_leaves_downstream_tasks_unchanged(
         "c": TaskState.SUCCEEDED,
         "d": TaskState.SUCCEEDED,
     }
-    end(harness, call_worker, "a")
+    succeed(harness, call_worker, "a")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -110,9 +110,9 @@ def test_single_task_rerun_repeats_cleanup_and_finally_tasks(
 ) -> None:
     tasks = {"a": call(), "b": call(needs=["a"]), "drop": call(cleanup={"of": "a"}), "last": call()}
     run = submit_run(harness, tasks, **{"finally": ["last"]})
-    end(harness, call_worker, "a", "b", "drop", "last")
+    succeed(harness, call_worker, "a", "b", "drop", "last")
     assert send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True) is None
-    end(harness, call_worker, "a", "drop", "last")
+    succeed(harness, call_worker, "a", "drop", "last")
     assert [dispatch.task_name for dispatch in harness.dispatches[4:]] == ["a", "drop", "last"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
@@ -144,7 +144,7 @@ def test_active_child_runs_and_maps_continue_when_run_stops_on_failure(
     fail(harness, call_worker, "a")
     harness.advance(seconds=1)
     harness.advance(seconds=1)
-    end(harness, call_worker, "work", "m[0]", "m[1]")
+    succeed(harness, call_worker, "work", "m[0]", "m[1]")
     assert [harness.get_states(run)[name] for name in ("in", "m", "z")] == [
         TaskState.SUCCEEDED,
         TaskState.SUCCEEDED,
@@ -155,7 +155,7 @@ def test_active_child_runs_and_maps_continue_when_run_stops_on_failure(
 
 def test_rerun_with_active_downstream_task_requires_cancel(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
-    end(harness, call_worker, "a", output=1)
+    succeed(harness, call_worker, "a", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"]) == (
         "b is dispatched, and would run twice; wait for it to finish, or stop it first with `--cancel`"
     )
@@ -179,7 +179,7 @@ def test_rerun_with_active_downstream_task_requires_cancel(harness: SchedulerHar
         "c": TaskState.WAITING,
         "d": TaskState.DISPATCHED,
     }
-    end(harness, call_worker, "a", "b", "c", "d")
+    succeed(harness, call_worker, "a", "b", "c", "d")
     assert (harness.get_run(run).state, harness.get_run(run).cancelled) == (RunState.SUCCEEDED, 0)
     harness.check_invariants()
 
@@ -199,7 +199,7 @@ def test_task_can_finish_in_same_tick_as_its_rerun(harness: SchedulerHarness, ca
         "c": TaskState.WAITING,
         "d": TaskState.DISPATCHED,
     }
-    end(harness, call_worker, "a", "b", "c", "d")
+    succeed(harness, call_worker, "a", "b", "c", "d")
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.SUCCEEDED, 0)
 
 
@@ -226,7 +226,7 @@ def test_map_starts_no_more_items_while_being_cancelled_for_rerun(
 ) -> None:
     run = harness.submit({"each": call(for_each={"over": [*range(9)], "max_parallel": 1}, args={"x": "{{ item }}"})})
     harness.advance(seconds=1)
-    end(harness, call_worker, "each[0]")
+    succeed(harness, call_worker, "each[0]")
     assert send_command(harness, run, "rerun", tasks=["each"]) == (
         "each is deferred, and would run twice; wait for it to finish, or stop it first with `--cancel`"
     )
@@ -243,7 +243,7 @@ def test_map_starts_no_more_items_while_being_cancelled_for_rerun(
         harness.advance(seconds=6)
     harness.deliver(call_worker.heartbeat())
     assert harness.get_run(run).tasks == 3
-    end(harness, call_worker, *(f"each[{n}]" for n in range(9)))
+    succeed(harness, call_worker, *(f"each[{n}]" for n in range(9)))
     assert (harness.get_run(run).state, harness.get_run(run).tasks) == (RunState.SUCCEEDED, 10)
 
 
@@ -269,7 +269,7 @@ def test_rerun_waits_for_dependency_that_is_still_being_cancelled(
     )
     for _ in range(4):
         harness.advance(seconds=5)
-    end(harness, call_worker, "a", "b", "x")
+    succeed(harness, call_worker, "a", "b", "x")
     assert harness.get_run(accepted).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -285,19 +285,19 @@ def test_rerun_of_item_reopens_its_map(harness: SchedulerHarness, call_worker: F
     run = harness.submit(CHAIN_OF_MAPS)
     harness.advance(seconds=1)
     fail(harness, call_worker, "m[0]")
-    end(harness, call_worker, "m[1]", "n[1]")
+    succeed(harness, call_worker, "m[1]", "n[1]")
     assert harness.get_run(run).state == RunState.FAILED
     assert send_command(harness, run, "rerun", tasks=["m[0]"]) is None
-    end(harness, call_worker, "m[0]", "n[0]", "z")
+    succeed(harness, call_worker, "m[0]", "n[0]", "z")
     assert (harness.get_states(run)["m"], harness.get_run(run).state) == (TaskState.SUCCEEDED, RunState.SUCCEEDED)
     assert send_command(harness, run, "rerun", tasks=["m[1]"]) is None
     assert (harness.get_states(run)["m[0]"], harness.get_states(run)["n[0]"]) == (
         TaskState.SUCCEEDED,
         TaskState.SUCCEEDED,
     )
-    end(harness, call_worker, "m[1]", "n[1]")
+    succeed(harness, call_worker, "m[1]", "n[1]")
     assert harness.get_states(run)["z"] is TaskState.DISPATCHED
-    end(harness, call_worker, "z")
+    succeed(harness, call_worker, "z")
     harness.check_invariants()
 
 
@@ -306,10 +306,10 @@ def test_single_item_rerun_recomputes_result_of_its_map(harness: SchedulerHarnes
     harness.advance(seconds=1)
     fail(harness, call_worker, "m[0]")
     fail(harness, call_worker, "m[1]")
-    end(harness, call_worker, "m[2]", "n[2]")
+    succeed(harness, call_worker, "m[2]", "n[2]")
     assert (harness.get_states(run)["m"], harness.get_run(run).state) == (TaskState.FAILED, RunState.FAILED)
     assert send_command(harness, run, "rerun", tasks=["m[0]"], skip_downstream=True) is None
-    end(harness, call_worker, "m[0]")
+    succeed(harness, call_worker, "m[0]")
     states = harness.get_states(run)
     assert (states["m"], states["m[1]"], states["z"]) == (
         TaskState.SUCCEEDED,
@@ -323,9 +323,9 @@ def test_item_marked_succeeded_counts_toward_its_map(harness: SchedulerHarness, 
     run = harness.submit(CHAIN_OF_MAPS)
     harness.advance(seconds=1)
     fail(harness, call_worker, "m[0]")
-    end(harness, call_worker, "m[1]", "n[1]")
+    succeed(harness, call_worker, "m[1]", "n[1]")
     assert send_command(harness, run, "skip", tasks=["m[0]"], succeeded=True, output=5) is None
-    end(harness, call_worker, "n[0]", "z")
+    succeed(harness, call_worker, "n[0]", "z")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -338,23 +338,23 @@ def test_item_rerun_together_with_cleaned_up_tasks_is_counted_once(
         "after": call(needs=["m"]), "drop": call(cleanup={"of": "after"}), "clean": call(cleanup={"of": "m"}),
         "bad": call(),
     })  # fmt: skip
-    for again in (True, False):
+    for is_first_round in (True, False):
         harness.advance(seconds=1)
-        end(harness, call_worker, "after")
-        if again:
+        succeed(harness, call_worker, "after")
+        if is_first_round:
             fail(harness, call_worker, "bad")
-        end(harness, call_worker, "drop", "clean")
+        succeed(harness, call_worker, "drop", "clean")
         assert harness.get_run(run).state == RunState.FAILED
-        if again:
+        if is_first_round:
             assert send_command(harness, run, "rerun", tasks=["n[0]"]) is None
     harness.check_invariants()
 
 
 @pytest.mark.parametrize(
-    ("detail", "then"), [({}, TaskState.SKIPPED), ({"succeeded": True, "output": 7}, TaskState.FAILED)]
+    ("detail", "expected_state"), [({}, TaskState.SKIPPED), ({"succeeded": True, "output": 7}, TaskState.FAILED)]
 )
 def test_map_chained_to_skipped_map_has_no_items(
-    harness: SchedulerHarness, call_worker: FakeWorker, detail: dict[str, Any], then: TaskState
+    harness: SchedulerHarness, call_worker: FakeWorker, detail: dict[str, Any], expected_state: TaskState
 ) -> None:
     run = harness.submit(
         {**CHAIN_OF_MAPS, "m": call(for_each={"over": [1, 2], "max_parallel": 1, "on_failure": "fail_fast"})}
@@ -362,17 +362,17 @@ def test_map_chained_to_skipped_map_has_no_items(
     harness.advance(seconds=1)
     fail(harness, call_worker, "m[0]")
     assert send_command(harness, run, "skip", tasks=["m"], **detail) is None
-    assert harness.get_states(run)["n"] is then
+    assert harness.get_states(run)["n"] is expected_state
     assert send_command(harness, run, "rerun", tasks=["m[0]"]) == "m[0] is no longer an item of m; rerun m instead"
     assert send_command(harness, run, "rerun", tasks=["m"]) is None
-    end(harness, call_worker, "m[0]", "m[1]", "n[0]", "n[1]", "z")
+    succeed(harness, call_worker, "m[0]", "m[1]", "n[0]", "n[1]", "z")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
 
 def test_inapplicable_command_is_recorded_with_reason(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
-    end(harness, call_worker, "a")
+    succeed(harness, call_worker, "a")
     assert (
         send_command(harness, run, "rerun")
         == "the run has no failed tasks; name the tasks to rerun, for example with `--from TASK`"
@@ -387,11 +387,11 @@ def test_inapplicable_command_is_recorded_with_reason(harness: SchedulerHarness,
 def test_failed_task_can_be_skipped_as_succeeded(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     fail(harness, call_worker, "a")
-    end(harness, call_worker, "d")
+    succeed(harness, call_worker, "d")
     assert harness.get_run(run).state == RunState.FAILED
     assert send_command(harness, run, "skip", tasks=["a"], succeeded=True, output=[7]) is None
     assert harness.last_dispatch("b").body["args"] == {"x": [7]}
-    end(harness, call_worker, "b", "c")
+    succeed(harness, call_worker, "b", "c")
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.SUCCEEDED, 0)
     harness.check_invariants()
 
@@ -405,7 +405,7 @@ def test_skipping_waiting_task_also_skips_its_dependents(harness: SchedulerHarne
         "c": TaskState.SKIPPED,
         "d": TaskState.DISPATCHED,
     }
-    end(harness, call_worker, "a", "d")
+    succeed(harness, call_worker, "a", "d")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -415,7 +415,7 @@ def test_paused_run_starts_nothing_new_and_resumes_where_it_stopped(
     run = harness.submit({**CHAIN, "each": call(for_each={"over": [1, 2], "max_parallel": 1})})
     harness.advance(seconds=1)
     assert send_command(harness, run, "pause") is None
-    end(harness, call_worker, "a", "each[0]")
+    succeed(harness, call_worker, "a", "each[0]")
     harness.crash()
     harness.deliver(call_worker.heartbeat())
     harness.advance(seconds=1)
@@ -428,7 +428,7 @@ def test_paused_run_starts_nothing_new_and_resumes_where_it_stopped(
         "each[0]": TaskState.SUCCEEDED,
     }
     assert send_command(harness, run, "resume") is None
-    end(harness, call_worker, "b", "c", "d", "each[1]")
+    succeed(harness, call_worker, "b", "c", "d", "each[1]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -450,7 +450,7 @@ def test_task_waiting_for_approval_can_be_approved_after_rerun(
     assert send_command(harness, run, "rerun", tasks=["a"]) is None
     assert harness.get_states(run) == {"a": TaskState.DEFERRED}
     assert send_command(harness, run, "approve", tasks=["a"]) is None
-    end(harness, call_worker, "a")
+    succeed(harness, call_worker, "a")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -462,7 +462,7 @@ def test_task_cannot_be_skipped_while_downstream_task_is_active(
     assert (
         send_command(harness, run, "skip", tasks=["a"]) == "b is dispatched, and would run twice; wait for it to finish"
     )
-    end(harness, call_worker, "b")
+    succeed(harness, call_worker, "b")
 
 
 def test_just_cancelled_task_can_be_rerun_and_is_counted_once(
@@ -510,9 +510,9 @@ def test_item_started_between_pause_and_resume_continues(harness: SchedulerHarne
             )
         )
     harness.now += timedelta(seconds=2)  # The scheduler sees the commands in the same tick as the report.
-    end(harness, call_worker, "each[0]")
+    succeed(harness, call_worker, "each[0]")
     harness.advance(seconds=1)
-    end(harness, call_worker, "each[1]", "each[2]")
+    succeed(harness, call_worker, "each[1]", "each[2]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -520,7 +520,7 @@ def test_item_started_between_pause_and_resume_continues(harness: SchedulerHarne
 def test_paused_task_with_corrupt_row_fails_on_resume(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     assert send_command(harness, run, "pause") is None
-    end(harness, call_worker, "a", "d")
+    succeed(harness, call_worker, "a", "d")
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET spec = '{' WHERE n = 1"))
     assert send_command(harness, run, "resume") is None
     assert harness.get_run(run).state == RunState.FAILED
@@ -531,7 +531,7 @@ def test_unstorable_task_name_in_command_does_not_crash_scheduler(
 ) -> None:
     run = harness.submit({"a": call()})
     assert send_command(harness, run, "rerun", tasks=["\ud800\0"]) == "it has no task ?\N{REPLACEMENT CHARACTER}"
-    end(harness, call_worker, "a")
+    succeed(harness, call_worker, "a")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -551,7 +551,7 @@ def test_cancel_applies_to_tasks_rerun_in_same_tick(harness: SchedulerHarness, c
     harness.check_invariants()
 
 
-def recovered(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> RunId:
+def run_with_handled_failure(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> RunId:
     """Complete a run in which a failure is handled, a join runs after it, and an unrelated task fails."""
     tasks = {
         "a": call(),
@@ -562,17 +562,17 @@ def recovered(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> 
     }
     run = harness.submit(tasks)
     fail(harness, call_worker, "a")
-    end(harness, call_worker, "handler", "publish")
+    succeed(harness, call_worker, "handler", "publish")
     fail(harness, call_worker, "other")
     return run
 
 
 @pytest.mark.parametrize("join", ["any", "all_done"])
 def test_join_after_handled_failure_is_not_rerun(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> None:
-    run = recovered(harness, call_worker, join)
+    run = run_with_handled_failure(harness, call_worker, join)
     before = len(harness.dispatches)
     assert send_command(harness, run, "rerun") is None
-    end(harness, call_worker, "other")
+    succeed(harness, call_worker, "other")
     assert [dispatch.task_name for dispatch in harness.dispatches[before:]] == ["other"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
     assert "the run has no failed tasks" in (send_command(harness, run, "rerun") or "")
@@ -581,9 +581,9 @@ def test_join_after_handled_failure_is_not_rerun(harness: SchedulerHarness, call
 def test_upstream_failed_task_runs_after_its_dependency_was_rerun_alone(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = recovered(harness, call_worker, "any")
+    run = run_with_handled_failure(harness, call_worker, "any")
     assert send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True) is None
-    end(harness, call_worker, "a")
+    succeed(harness, call_worker, "a")
     assert send_command(harness, run, "rerun") is None
     assert harness.get_states(run)["next"] is TaskState.DISPATCHED
 
@@ -593,7 +593,7 @@ def test_single_task_rerun_is_refused_while_downstream_task_is_active(
     harness: SchedulerHarness, call_worker: FakeWorker, cancel: bool
 ) -> None:
     run = harness.submit(CHAIN)
-    end(harness, call_worker, "a")
+    succeed(harness, call_worker, "a")
     assert (send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True, cancel=cancel) or "").startswith(
         "b is dispatched, and is downstream"
     )

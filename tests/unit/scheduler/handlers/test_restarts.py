@@ -20,7 +20,7 @@ from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
-def first_beat(worker: FakeWorker, *held: ClaimGrant, proof: ClaimGrant, instance_id: str) -> Heartbeat:
+def make_first_heartbeat(worker: FakeWorker, *held: ClaimGrant, proof: ClaimGrant, instance_id: str) -> Heartbeat:
     instance = EndedInstance(
         run=proof.run, n=proof.n, attempt=proof.attempt, instance_id=instance_id, token=proof.token
     )
@@ -34,7 +34,7 @@ def test_attempts_not_resumed_by_new_worker_instance_are_requeued_immediately(
     harness.add_workers(old)
     lost, _ = harness.start_job(old)
     stored, grant = harness.start_job(old)
-    harness.deliver(first_beat(new, grant, proof=grant, instance_id="b1"))
+    harness.deliver(make_first_heartbeat(new, grant, proof=grant, instance_id="b1"))
     assert (harness.get_task(lost).attempt, harness.get_task(lost).tries) == (2, 0)
     assert (harness.get_task(stored).state, harness.get_task(stored).attempt) == (TaskState.RUNNING, 1)
 
@@ -53,7 +53,7 @@ def test_heartbeat_of_earlier_instance_does_not_end_later_instance(harness: Sche
     _, proof = harness.start_job(old)
     harness.add_workers(new)
     run, _ = harness.start_job(new)
-    harness.deliver(first_beat(old, proof=proof, instance_id="b1"))
+    harness.deliver(make_first_heartbeat(old, proof=proof, instance_id="b1"))
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
@@ -68,7 +68,7 @@ def test_worker_instance_cannot_be_ended_with_token_of_another_worker(harness: S
     harness.add_workers(other)
     _, own = harness.start_job(other)
     liar = FakeWorker(thief, TaskKind.JOB, instance_id="b7")
-    harness.deliver(first_beat(liar, proof=own, instance_id="b1"))
+    harness.deliver(make_first_heartbeat(liar, proof=own, instance_id="b1"))
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
@@ -80,7 +80,7 @@ def test_unfinished_attempts_of_stopping_worker_are_requeued_immediately(harness
     harness.add_workers(old)
     run, grant = harness.start_job(old)
     harness.add_workers(other)
-    last = first_beat(old, proof=grant, instance_id="b1").model_copy(update={"state": "leaving"})
+    last = make_first_heartbeat(old, proof=grant, instance_id="b1").model_copy(update={"state": "leaving"})
     harness.deliver(last)
     assert (harness.get_task(run).state, harness.get_task(run).attempt, harness.get_task(run).tries) == (
         TaskState.DISPATCHED,
@@ -116,18 +116,18 @@ def test_repeated_grant_restarts_lease(harness: SchedulerHarness) -> None:
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
-def lost_beat(worker: FakeWorker, task_queue: str, ago_s: float = 0.0) -> Heartbeat:
+def make_lost_queue_heartbeat(worker: FakeWorker, task_queue: str, ago_s: float = 0.0) -> Heartbeat:
     return worker.heartbeat().model_copy(update={"lost_queues": [LostQueue(task_queue=task_queue, ago_s=ago_s)]})
 
 
 def test_lost_queue_report_requeues_only_dispatches_in_that_queue(
     harness: SchedulerHarness,
 ) -> None:
-    caller, jobber = FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB)
-    harness.add_workers(caller, jobber)
+    caller, job_worker = FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB)
+    harness.add_workers(caller, job_worker)
     lost, other = harness.submit({"t": call()}), harness.submit({"t": job()})
     harness.advance(seconds=1)
-    harness.deliver(lost_beat(caller, harness.get_task(lost).task_queue))
+    harness.deliver(make_lost_queue_heartbeat(caller, harness.get_task(lost).task_queue))
     assert (harness.get_task(lost).state, harness.get_task(lost).attempt, harness.get_task(lost).tries) == (
         TaskState.DISPATCHED,
         2,
@@ -141,23 +141,23 @@ def test_repeated_lost_queue_report_does_not_requeue_newer_dispatches(harness: S
     harness.add_workers(caller)
     run = harness.submit({"t": call()})
     harness.advance(seconds=1)
-    harness.deliver(lost_beat(caller, harness.get_task(run).task_queue))
+    harness.deliver(make_lost_queue_heartbeat(caller, harness.get_task(run).task_queue))
     harness.advance(seconds=5)
-    harness.deliver(lost_beat(caller, harness.get_task(run).task_queue, ago_s=5.0))
+    harness.deliver(make_lost_queue_heartbeat(caller, harness.get_task(run).task_queue, ago_s=5.0))
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 2)
 
 
 def test_lost_report_queue_requeues_dispatched_but_not_running_tasks(
     harness: SchedulerHarness,
 ) -> None:
-    caller, jobber = FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB)
-    harness.add_workers(caller, jobber)
-    at_work, _ = harness.start_job(jobber)
+    caller, job_worker = FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB)
+    harness.add_workers(caller, job_worker)
+    running_run, _ = harness.start_job(job_worker)
     runs = [harness.submit({"t": call()}) for _ in range(3)]
     harness.lose_queues()
     harness.advance(seconds=1)
     assert [harness.get_task(run).attempt for run in runs] == [2, 2, 2]
-    assert (harness.get_task(at_work).state, harness.get_task(at_work).attempt) == (TaskState.RUNNING, 1)
+    assert (harness.get_task(running_run).state, harness.get_task(running_run).attempt) == (TaskState.RUNNING, 1)
 
 
 def test_many_lost_dispatches_are_requeued_in_batches() -> None:
@@ -219,10 +219,12 @@ def test_attempt_is_requeued_if_instance_died_before_receiving_first_grant(harne
     harness.deliver(old.heartbeat(detached_jobs=True, needs_instance_token=True))
     run, _ = harness.start_job(old)
     assert old.proof is not None
-    over = EndedInstance(**NO_ATTEMPT._asdict(), instance_id=old.instance_id, token=old.proof)
-    harness.deliver(new.heartbeat(detached_jobs=True, ended_instances=[over.model_copy(update={"token": "0" * 32})]))
+    ended_instance = EndedInstance(**NO_ATTEMPT._asdict(), instance_id=old.instance_id, token=old.proof)
+    harness.deliver(
+        new.heartbeat(detached_jobs=True, ended_instances=[ended_instance.model_copy(update={"token": "0" * 32})])
+    )
     assert harness.get_task(run).attempt == 1
-    harness.deliver(new.heartbeat(detached_jobs=True, ended_instances=[over]))
+    harness.deliver(new.heartbeat(detached_jobs=True, ended_instances=[ended_instance]))
     assert (harness.get_task(run).attempt, harness.get_task(run).tries) == (2, 0)
 
 

@@ -19,10 +19,10 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def test_same_key_returns_same_run(harness: SchedulerHarness) -> None:
     first = harness.submit({"a": call()}, RunSubmission(key="one"))
-    again = harness.submit_and_get_reply(
+    second_reply = harness.submit_and_get_reply(
         harness.make_submission({"a": call()}, RunSubmission(key="one"), RunSubmission(key="two"))
     )
-    assert [(result.run == first, result.new) for result in again.results] == [(True, False), (False, True)]
+    assert [(result.run == first, result.new) for result in second_reply.results] == [(True, False), (False, True)]
     assert len(harness.list_runs()) == 2
 
 
@@ -52,11 +52,11 @@ def test_tick_expands_only_as_many_runs_as_its_task_limit_allows(
             {name: call() for name in "abcd"}, *(RunSubmission(key=key) for key in ("one", "two", "three"))
         )
     )
-    taken_up = []
+    running_counts = []
     for _ in range(3):
-        taken_up.append(sum(harness.get_run(run).state == RunState.RUNNING for run in harness.list_runs()))
+        running_counts.append(sum(harness.get_run(run).state == RunState.RUNNING for run in harness.list_runs()))
         harness.advance(seconds=0)
-    assert taken_up == [1, 2, 3]
+    assert running_counts == [1, 2, 3]
 
 
 def test_redelivered_submission_creates_one_run(harness: SchedulerHarness) -> None:
@@ -79,7 +79,7 @@ def test_reply_to_invalid_workflow_lists_its_problems(harness: SchedulerHarness)
     assert harness.list_runs() == []
 
 
-def answers(harness: SchedulerHarness) -> list[list[str]]:
+def get_reply_keys(harness: SchedulerHarness) -> list[list[str]]:
     """Return the run keys in each submit reply that the last tick sent."""
     messages = [message for message in harness.effects.best_effort_messages if message.kind == SubmitReply.KIND]
     assert all(len(message.body) <= MAX_BODY_BYTES for message in messages)
@@ -95,7 +95,7 @@ def test_submissions_without_correlation_id_share_one_reply_per_queue(harness: S
     harness.deliver(
         request("a", "one"), request("b", "two"), request("c", "one"), request("d", "one", correlation_id="x")
     )
-    assert sorted(answers(harness)) == [["a", "c"], ["b"], ["d"]]
+    assert sorted(get_reply_keys(harness)) == [["a", "c"], ["b"], ["d"]]
 
 
 @pytest.mark.parametrize("correlation_id", [None, "x"])
@@ -104,7 +104,7 @@ def test_oversized_reply_is_split_into_several_messages(harness: SchedulerHarnes
     # The workflow is invalid, so every run is rejected.
     request = harness.make_submission({"a": {"call": {}}}, *(RunSubmission(key=key) for key in keys))
     harness.deliver(harness.make_delivery(request, reply_to="replies.one", correlation_id=correlation_id))
-    found = answers(harness)
+    found = get_reply_keys(harness)
     assert len(found) > 1
     assert [key for some in found for key in some] == keys
 
@@ -131,7 +131,7 @@ def test_run_inserted_by_gateway_is_started(harness: SchedulerHarness, call_work
 def test_run_submitted_by_message_keeps_its_tags_and_note(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()}, RunSubmission(key="k", tags=["nightly"], note="new masks"))
     harness.submit({"a": call()}, RunSubmission(key="k", tags=["other"]))
-    assert [mark.text for mark in harness.transact(lambda tx: tx.runs.list_annotations(run))] == [
+    assert [annotation.text for annotation in harness.transact(lambda tx: tx.runs.list_annotations(run))] == [
         "new masks",
         "nightly",
     ]

@@ -35,7 +35,7 @@ T = TypeVar("T")
 KEYED = {"concurrency": {"key": "k"}}
 
 
-def answered(events_harness: EventsHarness, request: Awaitable[T]) -> T:
+def call_gateway(events_harness: EventsHarness, request: Awaitable[T]) -> T:
     """Await a gateway route while running scheduler ticks, and return its response."""
 
     async def both() -> T:
@@ -63,7 +63,7 @@ def trigger(gateway: GatewayContext, key: str) -> RunId:
     return asyncio.run(request())
 
 
-def active(events_harness: EventsHarness) -> list[str]:
+def list_active_runs(events_harness: EventsHarness) -> list[str]:
     return sorted({dispatch.run for dispatch in events_harness.list_in_flight()})
 
 
@@ -87,7 +87,7 @@ def assert_one_at_a_time(events_harness: EventsHarness, expected: list[RunId]) -
         for _ in range(2):
             events_harness.advance_and_settle()
         events_harness.check_invariants()
-        assert active(events_harness) == [run]
+        assert list_active_runs(events_harness) == [run]
         events_harness.finish_attempts()
     assert {events_harness.get_run(run).state for run in expected} == {"succeeded"}
 
@@ -169,11 +169,11 @@ def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
     for run in failed:
         events_harness.send_command(run, "rerun")
     events_harness.advance_and_settle()
-    by_hand = trigger(events_harness.gateway, "now")
+    manual_run = trigger(events_harness.gateway, "now")
     events_harness.advance_and_settle()
-    assert f"(limited by its schedule's `overlap` policy). Active runs: {failed[0]}." in why(events_harness, by_hand)
+    assert f"(limited by its schedule's `overlap` policy). Active runs: {failed[0]}." in why(events_harness, manual_run)
     events_harness.crash()
-    assert_one_at_a_time(events_harness, [*failed, by_hand])
+    assert_one_at_a_time(events_harness, [*failed, manual_run])
 
 
 @pytest.mark.parametrize("when_full", ["reject", "replace_waiting", "cancel_running"])
@@ -207,10 +207,10 @@ def test_directly_retried_child_run_obeys_limits_of_parent_run(top: dict[str, An
     schedule = {"cron": "@hourly", "overlap": "allow" if top else "queue"}
     events_harness.deploy_workflow("w", {"sub": {"workflow": "in"}}, schedule=schedule, workflows=inner, **top)
     events_harness.advance_and_settle(hours=1)
-    (failed,) = active(events_harness)
+    (failed,) = list_active_runs(events_harness)
     events_harness.finish_attempts(cause="exit")
     events_harness.advance_and_settle(hours=1)
-    (later,) = active(events_harness)
+    (later,) = list_active_runs(events_harness)
     outer = events_harness.get_run(failed).parent
     events_harness.send_command(failed, "rerun")
     if retries_outer:
@@ -246,7 +246,7 @@ def test_concurrent_reruns_distinguish_queued_refused_and_restarted_runs() -> No
         requests = (run_commands.rerun(run, RerunRequest(), TOKEN_HOLDER, events_harness.gateway) for run in failed)
         return await asyncio.gather(*requests, return_exceptions=True)
 
-    refused, *queued = answered(events_harness, rerun_all())
+    refused, *queued = call_gateway(events_harness, rerun_all())
     assert "the run has no failed tasks" in str(refused)
     assert ["is queued" in one.pending for one in queued] == [True] * 2
     assert_one_at_a_time(events_harness, failed)
@@ -259,7 +259,7 @@ def test_invalid_restart_is_refused_immediately_instead_of_queued() -> None:
     before = events_harness.get_run(done)
     events_harness.start_run({"a": call()}, top=KEYED)
     with pytest.raises(ConflictError, match="the run has no failed tasks"):
-        answered(events_harness, run_commands.rerun(done, RerunRequest(), TOKEN_HOLDER, events_harness.gateway))
+        call_gateway(events_harness, run_commands.rerun(done, RerunRequest(), TOKEN_HOLDER, events_harness.gateway))
     assert (events_harness.get_run(done).state, events_harness.get_run(done).finished_at) == (
         "succeeded",
         before.finished_at,
@@ -279,7 +279,7 @@ def test_cancelling_queued_restart_restores_final_state_and_runs_nothing() -> No
     assert_one_at_a_time(events_harness, [other])
     assert (
         events_harness.get_run(done).state,
-        active(events_harness),
+        list_active_runs(events_harness),
         len(events_harness.list_alerts("run-ended")),
     ) == ("succeeded", [], 1)
     assert not events_harness.transact(lambda tx: tx.commands.list_by_run(done))
@@ -320,7 +320,7 @@ def test_run_that_only_waits_for_retried_run_does_not_block_it(top: dict[str, An
     first, second = (fire.run for fire in events_harness.list_occurrences())
     events_harness.send_command(first, "rerun")
     events_harness.advance_and_settle(seconds=2)
-    assert active(events_harness) == [second], "the second run still has other work"
+    assert list_active_runs(events_harness) == [second], "the second run still has other work"
     events_harness.finish_attempts()
     assert_one_at_a_time(events_harness, [first, second])
 
@@ -337,9 +337,9 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
         (third, ChangeRunRequest(priority=9, params={"p": 1})),
         (retried, ChangeRunRequest(priority=1)),
     ):
-        answered(events_harness, revisions.change(run, change, TOKEN_HOLDER, events_harness.gateway))
+        call_gateway(events_harness, revisions.change(run, change, TOKEN_HOLDER, events_harness.gateway))
     with pytest.raises(ConflictError, match="alter the `concurrency` key"):
-        answered(
+        call_gateway(
             events_harness,
             revisions.change(second, ChangeRunRequest(params={"k": "other"}), TOKEN_HOLDER, events_harness.gateway),
         )

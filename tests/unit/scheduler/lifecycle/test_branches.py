@@ -102,9 +102,11 @@ def test_handler_recovers_failures_regardless_of_finish_order(
         harness.deliver(
             call_worker.report(dispatches["a"], AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no")
         )
-        mend = call_worker.report(harness.last_dispatch("mend"))
+        handler_report = call_worker.report(harness.last_dispatch("mend"))
         last = call_worker.report(dispatches["b"], AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no")
-        harness.deliver(mend, last) if run == together else [harness.deliver(one) for one in (mend, last)]
+        harness.deliver(handler_report, last) if run == together else [
+            harness.deliver(one) for one in (handler_report, last)
+        ]
         assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.SUCCEEDED, 0)
 
 

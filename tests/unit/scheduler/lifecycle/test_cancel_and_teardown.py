@@ -12,19 +12,19 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 
 TWO_STEPS = {"tasks": {"drain": call(), "delete": call(needs=["drain"])}}
-FORMS = {
+TEARDOWN_SHAPES = {
     "task": (call(), ["down"]),
     "map": (call(for_each={"over": [0, 1], "max_parallel": 1}), ["down[0]", "down[1]"]),
     "workflow": ({"workflow": "two-steps"}, ["drain", "delete"]),
     "map of workflows": ({"workflow": "two-steps", "for_each": [0]}, ["drain", "delete"]),
 }
-each_form = pytest.mark.parametrize("form", FORMS)
+each_form = pytest.mark.parametrize("form", TEARDOWN_SHAPES)
 each_role = pytest.mark.parametrize("role", ["finally", "cleanup"])
 
 
 def with_teardown(role: str, form: str) -> dict[str, Any]:
     """Return a workflow in which the task `down` is the teardown of the task `up`."""
-    down = FORMS[form][0]
+    down = TEARDOWN_SHAPES[form][0]
     if role == "cleanup":
         return {"tasks": {"up": call(), "down": {**down, "cleanup": {"of": "up"}}}}
     return {"tasks": {"up": call(), "down": down}, "finally": ["down"]}
@@ -39,7 +39,7 @@ def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(role:
     driver.command("cancel")
     driver.cancel()
     driver.command("cancel")
-    assert driver.finish() == FORMS[form][1]
+    assert driver.finish() == TEARDOWN_SHAPES[form][1]
     assert driver.harness.get_states(driver.run)["down"] is TaskState.SUCCEEDED
 
 
@@ -61,7 +61,7 @@ def test_rerun_with_cancel_waits_for_running_teardown_even_when_paused(role: str
     driver.command("pause")
     driver.command("rerun", tasks=["up"], cancel=True)
     driver.command("resume")
-    steps = FORMS[form][1]
+    steps = TEARDOWN_SHAPES[form][1]
     assert (driver.finish(), driver.state) == ([*steps, "up", *steps], RunState.SUCCEEDED)
 
 

@@ -91,18 +91,18 @@ def test_merge_runs_only_if_map_of_failed_item_tolerates_failure(
         "tidy": call(cleanup={"of": "put"}, args={"at": "tidy"}),
     }
     workflows = {"step": {"params": {"at": ""}, "tasks": {"work": call(args={"at": "{{ params.at }}"})}}}
-    run, ran = submit_run(harness, tasks, workflows=workflows), []
+    run, executed = submit_run(harness, tasks, workflows=workflows), []
     for _ in range(12):
         harness.advance(seconds=1)
-        for dispatch in harness.dispatches[len(ran) :]:
-            ran.append(dispatch.body["args"]["at"])
+        for dispatch in harness.dispatches[len(executed) :]:
+            executed.append(dispatch.body["args"]["at"])
             harness.deliver(
                 call_worker.report(
-                    dispatch, AttemptOutcome.FAILED if ran[-1] == f"{failing} 0" else AttemptOutcome.SUCCEEDED
+                    dispatch, AttemptOutcome.FAILED if executed[-1] == f"{failing} 0" else AttemptOutcome.SUCCEEDED
                 )
             )
     is_tolerated = failing == "get" and tolerate == 1
-    assert {"put 1", "tidy"} <= set(ran)
+    assert {"put 1", "tidy"} <= set(executed)
     assert harness.get_states(run)["merge"] is (TaskState.SUCCEEDED if is_tolerated else TaskState.UPSTREAM_FAILED)
     assert harness.get_run(run).state == (RunState.SUCCEEDED if is_tolerated else RunState.FAILED)
     harness.check_invariants()
@@ -280,9 +280,9 @@ def test_long_chained_map_completes_over_many_ticks(harness: SchedulerHarness) -
     ],
 )
 def test_invalid_chain_is_rejected(tasks: dict[str, Any], description: str) -> None:
-    with pytest.raises(InvalidWorkflowError) as reported:
+    with pytest.raises(InvalidWorkflowError) as error_info:
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
-    assert description in str(reported.value)
+    assert description in str(error_info.value)
 
 
 @pytest.mark.parametrize(("output", "state"), [([1, 2], TaskState.FAILED), ([], TaskState.SUCCEEDED)])
@@ -320,7 +320,7 @@ def test_chained_map_finishes_when_upstream_map_never_had_items(
 
 
 @pytest.mark.parametrize(
-    ("found", "state", "follows"),
+    ("found", "state", "chained_state"),
     [
         ([], TaskState.SUCCEEDED, TaskState.SUCCEEDED),
         (0, TaskState.SKIPPED, TaskState.SKIPPED),
@@ -328,7 +328,7 @@ def test_chained_map_finishes_when_upstream_map_never_had_items(
     ],
 )
 def test_old_items_have_no_effect_when_rerun_map_has_no_items(
-    harness: SchedulerHarness, call_worker: FakeWorker, found: Any, state: TaskState, follows: TaskState
+    harness: SchedulerHarness, call_worker: FakeWorker, found: Any, state: TaskState, chained_state: TaskState
 ) -> None:
     run = submit_run(harness, {
         "a": call(),
@@ -349,7 +349,7 @@ def test_old_items_have_no_effect_when_rerun_map_has_no_items(
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a", output=found)
     assert harness.last_dispatch("all").body["args"] == {"them": found if found == [] else "none"}
-    assert (harness.get_states(run)["get"], harness.get_states(run)["cut"]) == (state, follows)
+    assert (harness.get_states(run)["get"], harness.get_states(run)["cut"]) == (state, chained_state)
     finish_call(harness, call_worker, "all")
     assert harness.get_run(run).state == (RunState.FAILED if state is TaskState.FAILED else RunState.SUCCEEDED)
     harness.check_invariants()

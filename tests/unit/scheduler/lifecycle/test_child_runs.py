@@ -33,17 +33,17 @@ def submit(harness: SchedulerHarness, tasks: dict[str, Any], **workflows: Any) -
     return accepted.run
 
 
-def child(harness: SchedulerHarness, run: RunId, n: int = 0) -> RunId:
+def get_child_run(harness: SchedulerHarness, run: RunId, n: int = 0) -> RunId:
     found = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, n)))
     assert found is not None
     return found.id
 
 
-def end(
-    harness: SchedulerHarness, call_worker: FakeWorker, name: str, output: Any = None, *, well: bool = True
+def finish_task(
+    harness: SchedulerHarness, call_worker: FakeWorker, name: str, output: Any = None, *, succeeds: bool = True
 ) -> None:
     dispatch = harness.last_dispatch(name)
-    if well:
+    if succeeds:
         harness.deliver(call_worker.report(dispatch, output=output))
     else:
         harness.deliver(call_worker.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no"))
@@ -56,14 +56,14 @@ def test_task_runs_sub_workflow_and_receives_its_outputs(harness: SchedulerHarne
         "then": call(args={"x": "{{ tasks.clean.output.outputs.wash }}"}),
     }
     run = submit(harness, tasks, clean=CLEAN)
-    end(harness, call_worker, "a", "f.csv")
-    inner = child(harness, run, 1)
+    finish_task(harness, call_worker, "a", "f.csv")
+    inner = get_child_run(harness, run, 1)
     assert (harness.get_states(run)["clean"], harness.get_task(run, 1).message) == (TaskState.DEFERRED, f"run {inner}")
     assert harness.last_dispatch("wash").body["args"] == {"it": "f.csv"}
-    end(harness, call_worker, "wash", 7)
+    finish_task(harness, call_worker, "wash", 7)
     assert harness.get_run(inner).state == RunState.SUCCEEDED
     assert harness.last_dispatch("then").body["args"] == {"x": 7}
-    end(harness, call_worker, "then")
+    finish_task(harness, call_worker, "then")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -76,25 +76,25 @@ def test_output_of_map_in_child_run_is_list_of_item_outputs(harness: SchedulerHa
         inner=inner,
     )
     harness.advance(seconds=1)
-    end(harness, call_worker, "each[1]", "B")
-    end(harness, call_worker, "each[0]", "A")
+    finish_task(harness, call_worker, "each[1]", "B")
+    finish_task(harness, call_worker, "each[0]", "A")
     assert harness.last_dispatch("then").body["args"] == {"x": {"each": ["A", "B"], "none": []}}
 
 
 def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     clean = {"tasks": {"one": call(), "two": call(needs=["one"])}}
     run = submit(harness, {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}}, clean=clean)
-    inner = child(harness, run)
-    end(harness, call_worker, "one")
-    end(harness, call_worker, "two", well=False)
+    inner = get_child_run(harness, run)
+    finish_task(harness, call_worker, "one")
+    finish_task(harness, call_worker, "two", succeeds=False)
     assert harness.get_states(run) == {"clean": TaskState.WAITING}
     harness.advance(seconds=7)
     harness.advance(seconds=1)
-    assert (child(harness, run), harness.get_states(inner)) == (
+    assert (get_child_run(harness, run), harness.get_states(inner)) == (
         inner,
         {"one": TaskState.SUCCEEDED, "two": TaskState.DISPATCHED},
     )
-    end(harness, call_worker, "two", well=False)
+    finish_task(harness, call_worker, "two", succeeds=False)
     assert harness.get_task(run).message == f"its child run {inner} has failed"
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
@@ -102,13 +102,13 @@ def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call
     )
     for _ in range(3):
         harness.advance(seconds=2)
-    end(harness, call_worker, "two")
+    finish_task(harness, call_worker, "two")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_cancel_propagates_to_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f"}}}, clean=CLEAN)
-    inner = child(harness, run)
+    inner = get_child_run(harness, run)
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
@@ -130,8 +130,8 @@ def test_second_cancel_stops_cleanup_in_child_run(harness: SchedulerHarness, cal
         for _ in range(4):
             harness.advance(seconds=3)
         if detail is None:
-            assert harness.get_states(child(harness, run))["c"] is TaskState.DISPATCHED
-    assert harness.get_states(child(harness, run)) == {"w": TaskState.CANCELLED, "c": TaskState.CANCELLED}
+            assert harness.get_states(get_child_run(harness, run))["c"] is TaskState.DISPATCHED
+    assert harness.get_states(get_child_run(harness, run)) == {"w": TaskState.CANCELLED, "c": TaskState.CANCELLED}
     assert harness.get_run(run).state == RunState.CANCELLED
     harness.check_invariants()
 
@@ -154,7 +154,7 @@ def test_teardown_of_cancelled_run_waits_for_its_child_runs(harness: SchedulerHa
         harness.advance(seconds=6)
     for name in ("dry", "stop", "unlock"):
         assert harness.dispatches[-1].task_name == name
-        end(harness, call_worker, name)
+        finish_task(harness, call_worker, name)
     states = {"clean": TaskState.CANCELLED, "unlock": TaskState.SUCCEEDED, "stop": TaskState.SUCCEEDED}
     assert (harness.get_run(accepted.run).state, harness.get_states(accepted.run)) == (RunState.CANCELLED, states)
     harness.check_invariants()
@@ -173,8 +173,8 @@ def test_child_run_that_failed_while_paused_resumes_on_retry(
         for _ in range(3):
             harness.advance(seconds=1)
         if what == "pause":
-            end(harness, call_worker, "wash", well=False)
-    end(harness, call_worker, "wash")
+            finish_task(harness, call_worker, "wash", succeeds=False)
+    finish_task(harness, call_worker, "wash")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -190,11 +190,11 @@ def test_paused_run_starts_no_child_run(harness: SchedulerHarness, call_worker: 
         )
         harness.advance(seconds=1)
         if what == "pause":
-            end(harness, call_worker, "a")
+            finish_task(harness, call_worker, "a")
             harness.advance(seconds=2)
             assert harness.get_states(run)["clean"] is TaskState.WAITING
     harness.advance(seconds=1)
-    end(harness, call_worker, "wash")
+    finish_task(harness, call_worker, "wash")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -214,10 +214,10 @@ def test_pause_and_resume_propagate_to_nested_child_runs(harness: SchedulerHarne
             harness.advance(seconds=1)
         assert [harness.get_run(one).paused_at is None for one in harness.list_runs()] == [what == "resume"] * 3
         if what == "pause":
-            end(harness, call_worker, "a")
+            finish_task(harness, call_worker, "a")
             harness.advance(seconds=2)
             assert harness.dispatches[-1].task_name == "a"
-    end(harness, call_worker, "b")
+    finish_task(harness, call_worker, "b")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -232,7 +232,7 @@ def test_sub_workflow_runs_for_each_item(harness: SchedulerHarness, call_worker:
         {"wash": "A"},
         {"wash": "B"},
     ]
-    end(harness, call_worker, "last")
+    finish_task(harness, call_worker, "last")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -243,7 +243,7 @@ def test_sub_workflow_parameters_can_use_attempt_number(
 ) -> None:
     run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f{{ attempt }}"}, **each}}, clean=CLEAN)
     assert harness.last_dispatch("wash").body["args"] == {"it": "f1"}
-    end(harness, call_worker, "wash")
+    finish_task(harness, call_worker, "wash")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -297,12 +297,12 @@ def test_python_workflow_can_run_sub_workflow() -> None:
 def test_many_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     run = submit(harness, {"each": {"workflow": "inner", "for_each": list(range(12))}}, inner=inner)
-    begun = [len(harness.get_states(run)) - 1]
-    while begun[-1] < 12:
+    started_counts = [len(harness.get_states(run)) - 1]
+    while started_counts[-1] < 12:
         harness.advance(seconds=1)
-        begun.append(len(harness.get_states(run)) - 1)
-        assert begun[-2] < begun[-1]
-    assert 0 < begun[0] < 12
+        started_counts.append(len(harness.get_states(run)) - 1)
+        assert started_counts[-2] < started_counts[-1]
+    assert 0 < started_counts[0] < 12
     harness.check_invariants()
 
 
@@ -315,27 +315,31 @@ def test_child_runs_of_parallel_tasks_also_start_over_several_ticks(harness: Sch
     harness.check_invariants()
 
 
-@pytest.mark.parametrize("is_over", [False, True])
+@pytest.mark.parametrize("child_finishes_first", [False, True])
 def test_operator_can_retry_child_run_before_parent_task_retries(
-    harness: SchedulerHarness, call_worker: FakeWorker, is_over: bool
+    harness: SchedulerHarness, call_worker: FakeWorker, child_finishes_first: bool
 ) -> None:
     run = submit(
         harness,
         {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}},
         clean={"tasks": {"wash": call()}},
     )
-    inner = child(harness, run)
-    end(harness, call_worker, "wash", well=False)
+    inner = get_child_run(harness, run)
+    finish_task(harness, call_worker, "wash", succeeds=False)
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(inner, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
-    if is_over:
-        end(harness, call_worker, "wash", 7)
+    if child_finishes_first:
+        finish_task(harness, call_worker, "wash", 7)
     harness.advance(seconds=7)
-    if not is_over:
-        end(harness, call_worker, "wash", 7)
-    assert (harness.get_run(run).state, child(harness, run), len(harness.list_runs())) == (RunState.SUCCEEDED, inner, 2)
+    if not child_finishes_first:
+        finish_task(harness, call_worker, "wash", 7)
+    assert (harness.get_run(run).state, get_child_run(harness, run), len(harness.list_runs())) == (
+        RunState.SUCCEEDED,
+        inner,
+        2,
+    )
     assert json.loads(harness.get_task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
 
 
@@ -343,8 +347,8 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit(harness, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
-    inner = child(harness, run)
-    end(harness, call_worker, "wash", well=False)
+    inner = get_child_run(harness, run)
+    finish_task(harness, call_worker, "wash", succeeds=False)
     for one in (inner, run):
         harness.transact(
             lambda tx, one=one: tx.write(
@@ -353,7 +357,7 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
         )
         harness.advance(seconds=2)
         if one == inner:
-            end(harness, call_worker, "wash", 7)
+            finish_task(harness, call_worker, "wash", 7)
     assert (harness.get_run(run).state, len(harness.list_runs())) == (RunState.SUCCEEDED, 2)
     assert json.loads(harness.get_task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
     harness.transact(
@@ -372,7 +376,7 @@ def test_total_task_count_of_nested_maps_is_limited(harness: SchedulerHarness, c
     middle = {"tasks": {"each": {"workflow": "deepest", "for_each": {"over": list(range(1_000)), "max_parallel": 1}}}}
     outer = {"outer": {"workflow": "middle", "for_each": {"over": "tasks.a.output", "max_parallel": 1}}, "a": call()}
     submit(harness, outer, middle=middle, deepest=deepest)
-    end(harness, call_worker, "a", list(range(1_000)))
+    finish_task(harness, call_worker, "a", list(range(1_000)))
     harness.advance(seconds=1)
     rows = [
         row

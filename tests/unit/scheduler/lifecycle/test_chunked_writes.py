@@ -39,11 +39,11 @@ TASKS = {
 
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, detail: Mapping[str, Any]) -> None:
-    wanted = NewRunCommand(run, what, harness.now, None, json.dumps(detail))
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[wanted]))))
+    command = NewRunCommand(run, what, harness.now, None, json.dumps(detail))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
 
 
-def work(harness: SchedulerHarness, call_worker: FakeWorker, run: RunId, seed: int) -> None:
+def run_to_completion(harness: SchedulerHarness, call_worker: FakeWorker, run: RunId, seed: int) -> None:
     """Finish dispatched tasks until the run ends. The seed and the task name determine each task's result."""
     for _ in range(80):
         harness.advance(seconds=2)
@@ -55,13 +55,13 @@ def work(harness: SchedulerHarness, call_worker: FakeWorker, run: RunId, seed: i
     raise AssertionError(f"the run does not end: {harness.get_states(run)}")
 
 
-def ended(harness: SchedulerHarness, call_worker: FakeWorker, seed: int) -> RunId:
+def create_finished_run(harness: SchedulerHarness, call_worker: FakeWorker, seed: int) -> RunId:
     run = submit_run(harness, TASKS, **{"finally": ["tell"]})
-    work(harness, call_worker, run, seed)
+    run_to_completion(harness, call_worker, run, seed)
     return run
 
 
-def go_on(harness: SchedulerHarness, run: RunId, crash_at: int | None = None) -> int:
+def process_commands(harness: SchedulerHarness, run: RunId, crash_at: int | None = None) -> int:
     """Run ticks until no command is pending, and return the index of the last tick.
 
     The scheduler crashes and restarts before tick `crash_at`, if that is given.
@@ -77,7 +77,7 @@ def go_on(harness: SchedulerHarness, run: RunId, crash_at: int | None = None) ->
     raise AssertionError("the run does not go on")
 
 
-def picture(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
+def snapshot_run(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
     """Return the stored state of a run and its tasks, for comparison with another run."""
     rows = {
         row.name: (
@@ -126,20 +126,20 @@ def test_reopening_in_chunks_matches_reopening_in_one_tick(seed: int, monkeypatc
     for is_large in (False, True):
         harness, caller = SchedulerHarness(seed=seed), FakeWorker("caller", slots=99)
         harness.add_workers(caller)
-        run = ended(harness, caller, seed)
+        run = create_finished_run(harness, caller, seed)
         send_command(harness, run, what, detail)
         if is_large:
             with force_chunking(monkeypatch):
-                assert go_on(harness, run, rng.choice((None, 1, 2, 3, 5, 8))) > 0
+                assert process_commands(harness, run, rng.choice((None, 1, 2, 3, 5, 8))) > 0
         else:
-            assert go_on(harness, run) == 0
+            assert process_commands(harness, run) == 0
         alerts = {(alert.kind, alert.subject.partition("/")[2], alert.resolved) for alert in harness.alerts}
-        found.append({**picture(harness, run), "alerts": alerts})
+        found.append({**snapshot_run(harness, run), "alerts": alerts})
         if harness.get_run(run).state == RunState.RUNNING:
-            work(harness, caller, run, seed + 1)
+            run_to_completion(harness, caller, run, seed + 1)
         harness.advance(seconds=2)
         harness.check_invariants()
-        found[-1]["end"] = picture(harness, run)
+        found[-1]["end"] = snapshot_run(harness, run)
     assert found[1] == found[0], (what, detail)
 
 
@@ -165,7 +165,7 @@ def test_chunks_stay_close_to_byte_limit(
 INNER = {"w": call(), "v": call(needs=["w"]), "x": call()}
 
 
-def begin_within(harness: SchedulerHarness, call_worker: FakeWorker) -> tuple[RunId, RunId]:
+def create_failed_parent_and_child(harness: SchedulerHarness, call_worker: FakeWorker) -> tuple[RunId, RunId]:
     """Start a run whose only task has a child run, fail both runs, and return their IDs."""
     run = submit_run(harness, {"i": {"workflow": "in"}}, workflows={"in": {"tasks": INNER}})
     harness.advance(seconds=1)
@@ -182,7 +182,7 @@ def begin_within(harness: SchedulerHarness, call_worker: FakeWorker) -> tuple[Ru
 def test_cancel_and_pause_reach_child_run_that_is_being_reopened(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
 ) -> None:
-    run, child = begin_within(harness, call_worker)
+    run, child = create_failed_parent_and_child(harness, call_worker)
     # The parent run has one task, so only the child run counts as large.
     with force_chunking(monkeypatch, 1 if is_large else 99):
         for what in ("pause", "resume", "cancel"):
@@ -205,7 +205,7 @@ def test_cancel_and_pause_reach_child_run_that_is_being_reopened(
 def test_cancelling_task_cancels_its_child_run_that_is_being_reopened(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
 ) -> None:
-    run, child = begin_within(harness, call_worker)
+    run, child = create_failed_parent_and_child(harness, call_worker)
     with force_chunking(monkeypatch, 1 if is_large else 99):
         send_command(harness, run, "rerun", {})
         for _ in range(ticks):
@@ -228,7 +228,7 @@ def test_run_that_finished_while_paused_is_not_paused_after_retry(
     assert (harness.get_run(run).state, harness.get_run(run).paused_at) == (RunState.FAILED, None)
     send_command(harness, run, "rerun", {})
     with force_chunking(monkeypatch, 0 if is_large else 99):
-        go_on(harness, run)
+        process_commands(harness, run)
     harness.advance(seconds=1)
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
@@ -236,21 +236,21 @@ def test_run_that_finished_while_paused_is_not_paused_after_retry(
 def test_run_can_be_cancelled_while_being_reopened_in_chunks(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = ended(harness, call_worker, 1)
+    run = create_finished_run(harness, call_worker, 1)
     send_command(harness, run, "rerun", {"tasks": ["a", "make"]})
     with force_chunking(monkeypatch):
         harness.advance(seconds=1)
         assert (harness.get_run(run).state in FINAL_RUN_STATES, harness.get_run(run).is_reopening) == (True, True)
         harness.deliver(CancelRunsMessage(owner="me", runs=[run], reason="no"))
-        go_on(harness, run)
-    work(harness, call_worker, run, 1)
+        process_commands(harness, run)
+    run_to_completion(harness, call_worker, run, 1)
     assert (harness.get_run(run).state, harness.get_run(run).is_reopening) == (RunState.CANCELLED, False)
 
 
 def test_retention_does_not_delete_run_being_reopened_in_chunks(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run, later = ended(harness, call_worker, 1), harness.now + timedelta(days=99)
+    run, later = create_finished_run(harness, call_worker, 1), harness.now + timedelta(days=99)
     shard = harness.get_run(run).shard
     old = harness.transact(lambda tx: tx.retention.find_expired_rows(shard, later, 999))
     assert {row.run for row in old} == {run}
@@ -262,7 +262,7 @@ def test_retention_does_not_delete_run_being_reopened_in_chunks(
             # Try to delete the rows that had expired before the command.
             harness.transact(lambda tx: tx.retention.delete_rows(old, later))
             harness.advance(seconds=0)
-    work(harness, call_worker, run, 2)
+    run_to_completion(harness, call_worker, run, 2)
     harness.check_invariants()
 
 
@@ -276,8 +276,8 @@ def kill_planning_process(harness: SchedulerHarness, run: RunId) -> None:
 def test_cancel_withdraws_command_whose_planning_failed(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = ended(harness, call_worker, 1)
-    before = picture(harness, run)
+    run = create_finished_run(harness, call_worker, 1)
+    before = snapshot_run(harness, run)
 
     monkeypatch.setattr(harness, "expand_run", lambda run: kill_planning_process(harness, run))
     with force_chunking(monkeypatch):
@@ -287,15 +287,17 @@ def test_cancel_withdraws_command_whose_planning_failed(
         send_command(harness, run, "cancel", {})
         harness.advance(seconds=1)
         harness.advance(minutes=2)
-    assert picture(harness, run) == before
-    reported = [(one.action, one.problem) for one in harness.transact(lambda tx: tx.commands.list_audit_entries(run))]
-    assert reported == [("rerun", "the run was cancelled before it could resume"), ("cancel", None)]
+    assert snapshot_run(harness, run) == before
+    audit_results = [
+        (one.action, one.problem) for one in harness.transact(lambda tx: tx.commands.list_audit_entries(run))
+    ]
+    assert audit_results == [("rerun", "the run was cancelled before it could resume"), ("cancel", None)]
 
 
 def test_cancel_ends_tasks_reopened_by_earlier_chunks(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = ended(harness, call_worker, 1)
+    run = create_finished_run(harness, call_worker, 1)
     before = harness.get_states(run)
     monkeypatch.setattr(commands, "CANCEL_BATCH_SIZE", 2)
     with force_chunking(monkeypatch):
@@ -306,10 +308,10 @@ def test_cancel_ends_tasks_reopened_by_earlier_chunks(
         assert len(opened) == 3
         kill_planning_process(harness, run)
         send_command(harness, run, "cancel", {})
-        go_on(harness, run)
+        process_commands(harness, run)
         assert harness.get_states(run) == {**before, **dict.fromkeys(opened, TaskState.CANCELLED)}
         assert (harness.get_run(run).state in FINAL_RUN_STATES, harness.get_run(run).is_reopening) == (True, False)
         send_command(harness, run, "rerun", {})
-        go_on(harness, run)
-    work(harness, call_worker, run, 2)
+        process_commands(harness, run)
+    run_to_completion(harness, call_worker, run, 2)
     harness.check_invariants()

@@ -33,14 +33,14 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
     harness.advance(seconds=2)
 
 
-def end(harness: SchedulerHarness, call_worker: FakeWorker, codes: dict[str, int]) -> None:
+def finish_calls(harness: SchedulerHarness, call_worker: FakeWorker, codes: dict[str, int]) -> None:
     for name, code in codes.items():
         finish_call(harness, call_worker, name, code=code)
 
 
 def test_resource_cleaned_up_by_map_is_recreated_on_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {**WORK, "back": CLEANUP | {"for_each": [1]}})
-    end(harness, call_worker, {"make": 0, "use": 1, "back[0]": 0})
+    finish_calls(harness, call_worker, {"make": 0, "use": 1, "back[0]": 0})
     reader: Any = harness.store  # The rescue file route uses only the gateway's read method, which the store also has.
     assert asyncio.run(get_rescue_file(run, reader))["tasks"] == {}
     send_command(harness, run, "rerun")
@@ -54,14 +54,14 @@ def test_single_task_rerun_between_cleanup_attempts_recreates_resource(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
-    end(harness, call_worker, {"make": 0, "use": 1, "back": 1})
+    finish_calls(harness, call_worker, {"make": 0, "use": 1, "back": 1})
     send_command(harness, run, "rerun", tasks=["use"], skip_downstream=True)
     assert harness.get_states(run) == {
         "make": TaskState.DISPATCHED,
         "use": TaskState.WAITING,
         "back": TaskState.WAITING,
     }
-    end(harness, call_worker, {"make": 0, "use": 0, "back": 0})
+    finish_calls(harness, call_worker, {"make": 0, "use": 0, "back": 0})
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 

@@ -147,7 +147,7 @@ def test_map_downstream_of_recreated_resource_uses_only_new_list(
 LOADING = {"db": call(), "drop": call(cleanup={"of": "db"}), "load": call(needs=["db"], for_each=[1, 2])}
 
 
-def loaded(harness: SchedulerHarness, call_worker: FakeWorker, code: int) -> RunId:
+def run_loading_workflow(harness: SchedulerHarness, call_worker: FakeWorker, code: int) -> RunId:
     run = submit_run(harness, LOADING)
     for name in ("db", "load[0]", "load[1]", "drop"):
         finish_call(harness, call_worker, name, code=code if name == "load[1]" else 0)
@@ -159,7 +159,7 @@ def loaded(harness: SchedulerHarness, call_worker: FakeWorker, code: int) -> Run
 def test_item_is_rerun_once_and_only_after_resource_is_recreated(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
-    run = loaded(harness, call_worker, code)
+    run = run_loading_workflow(harness, call_worker, code)
     before = len(harness.dispatches)
     send_command(harness, run, "rerun", '{"tasks": ["load[1]"]}')
     for name in ("db", "load[0]", "load[1]", "drop"):
@@ -171,9 +171,9 @@ def test_item_is_rerun_once_and_only_after_resource_is_recreated(
 
 
 def test_skipping_item_is_refused_if_its_map_would_restart(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = loaded(harness, call_worker, 1)
+    run = run_loading_workflow(harness, call_worker, 1)
     before = len(harness.dispatches)
     send_command(harness, run, "skip", '{"tasks": ["load[1]"], "succeeded": true}')
-    (reported,) = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
-    assert "load[1] cannot be skipped on its own" in (reported.problem or "")
+    (audit_entry,) = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
+    assert "load[1] cannot be skipped on its own" in (audit_entry.problem or "")
     assert (harness.get_run(run).state, len(harness.dispatches)) == (RunState.FAILED, before)

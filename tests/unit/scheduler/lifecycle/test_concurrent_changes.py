@@ -24,13 +24,13 @@ TOP: dict[str, Any] = {"params": {"x": "old"}, "workflows": {"inner": {"tasks": 
 ARGS = {"x": "{{ params.x }}", "item": "{{ item }}"}
 
 
-def start(harness: SchedulerHarness, tasks: dict[str, Any], *closing: str, **top: Any) -> RunId:
-    run = submit_run(harness, tasks, **TOP, **top, **{"finally": list(closing)})
+def start(harness: SchedulerHarness, tasks: dict[str, Any], *finally_tasks: str, **top: Any) -> RunId:
+    run = submit_run(harness, tasks, **TOP, **top, **{"finally": list(finally_tasks)})
     harness.advance(seconds=1)
     return run
 
 
-def define(harness: SchedulerHarness, tasks: dict[str, Any]) -> str:
+def store_definition(harness: SchedulerHarness, tasks: dict[str, Any]) -> str:
     definition = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **TOP})
     harness.transact(
         lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, harness.now)])))
@@ -38,7 +38,9 @@ def define(harness: SchedulerHarness, tasks: dict[str, Any]) -> str:
     return definition.digest
 
 
-def want(harness: SchedulerHarness, run: RunId, what: CommandAction, *beside: Any, **detail: Any) -> str | None:
+def send_command(
+    harness: SchedulerHarness, run: RunId, what: CommandAction, *messages: Any, **detail: Any
+) -> str | None:
     """Apply a run command in the same tick as the given messages, and return its recorded problem, if any."""
     harness.transact(
         lambda tx: tx.write(
@@ -46,7 +48,7 @@ def want(harness: SchedulerHarness, run: RunId, what: CommandAction, *beside: An
         )
     )
     harness.now += timedelta(seconds=1)
-    harness.deliver(*beside)
+    harness.deliver(*messages)
     for _ in range(3):
         harness.advance(seconds=1)
     return harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1].problem
@@ -77,7 +79,7 @@ def test_one_item_of_finally_map_can_be_rerun_without_others(
 ) -> None:
     run = start(harness, {"a": call(), "z": call(for_each=[1, 2]), "mail": call()}, "z", "mail")
     finish_all(harness, call_worker)
-    assert not want(harness, run, "rerun", tasks=["z[0]"])
+    assert not send_command(harness, run, "rerun", tasks=["z[0]"])
     assert finish_all(harness, call_worker) == ["z[0]"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
@@ -87,9 +89,9 @@ def test_finally_map_gets_fresh_items_in_same_tick_as_item_failure(
 ) -> None:
     run = start(harness, {"a": call(), "z": call(for_each="{{ [run.state, 1] }}")}, "z")
     finish_all(harness, call_worker)
-    assert not want(harness, run, "rerun", tasks=["z[0]"], skip_downstream=True)
+    assert not send_command(harness, run, "rerun", tasks=["z[0]"], skip_downstream=True)
     failure = call_worker.report(harness.dispatches.pop(), AttemptOutcome.FAILED, cause=FailureCause.ERROR)
-    assert not want(harness, run, "rerun", failure, tasks=["z"], skip_downstream=True, fresh_items=True)
+    assert not send_command(harness, run, "rerun", failure, tasks=["z"], skip_downstream=True, fresh_items=True)
     assert finish_all(harness, call_worker) == ["z[0]", "z[1]"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
@@ -101,7 +103,7 @@ def test_finally_task_rerun_while_another_is_active_sees_same_run_state(
     run = start(harness, {"a": call(), **last}, *last)
     for name, code in {"a": 0, "bad": 1, "mail": 0}.items():
         finish_call(harness, call_worker, name, code=code)
-    assert not want(harness, run, "rerun", tasks=["mail"])
+    assert not send_command(harness, run, "rerun", tasks=["mail"])
     finish_call(harness, call_worker, "z[0]")
     assert [dispatch.body["args"] for dispatch in harness.dispatches if dispatch.task_name == "mail"] == [
         {"went": "succeeded"}
@@ -110,10 +112,12 @@ def test_finally_task_rerun_while_another_is_active_sees_same_run_state(
 
 def test_change_based_on_refused_change_is_also_refused(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "b": call(needs=["a"])})
-    first, refused = harness.get_run(run).digest, define(harness, {"a": call("demo.g")})
-    assert "would run twice" in want(harness, run, "rerun", digest=refused, was={"digest": first})
-    assert "try again" in want(harness, run, "change", digest=refused, priority=9, was={"digest": refused})
-    assert "try again" in want(harness, run, "change", params={"x": "b"}, was={"digest": first, "params": {"x": "a"}})
+    first, refused = harness.get_run(run).digest, store_definition(harness, {"a": call("demo.g")})
+    assert "would run twice" in send_command(harness, run, "rerun", digest=refused, was={"digest": first})
+    assert "try again" in send_command(harness, run, "change", digest=refused, priority=9, was={"digest": refused})
+    assert "try again" in send_command(
+        harness, run, "change", params={"x": "b"}, was={"digest": first, "params": {"x": "a"}}
+    )
     assert harness.get_states(run)["b"] is TaskState.WAITING
 
 
@@ -122,25 +126,29 @@ def test_second_change_does_not_apply_new_spec_to_old_item_list(
 ) -> None:
     run = start(harness, {"m": call("demo.keep", args=ARGS, for_each={"over": [1, 2], "max_parallel": 1})})
     other = {"m": call("demo.remove", args=ARGS, for_each={"over": [8, 9], "max_parallel": 1})}
-    assert not want(harness, run, "change", digest=define(harness, other))
-    assert not want(harness, run, "change", priority=9)
+    assert not send_command(harness, run, "change", digest=store_definition(harness, other))
+    assert not send_command(harness, run, "change", priority=9)
     finish_call(harness, call_worker, "m[0]")
     assert harness.last_dispatch("m[1]").body["function"] == "demo.keep"
 
 
 def test_fresh_items_come_from_list_of_changed_definition(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"m": call(args=ARGS, for_each=[1, 2])})
-    assert not want(harness, run, "change", digest=define(harness, {"m": call(args=ARGS, for_each=[7, 8, 9])}))
+    assert not send_command(
+        harness, run, "change", digest=store_definition(harness, {"m": call(args=ARGS, for_each=[7, 8, 9])})
+    )
     finish_all(harness, call_worker)
-    assert not want(harness, run, "rerun", tasks=["m"], fresh_items=True)
+    assert not send_command(harness, run, "rerun", tasks=["m"], fresh_items=True)
     assert [dispatch.body["args"]["item"] for dispatch in harness.dispatches] == [7, 8, 9]
 
 
 def test_child_run_keeps_operator_priority_when_deadline_is_added(harness: SchedulerHarness) -> None:
     run = start(harness, {"in": {"workflow": "inner"}})
     inner = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0))).id
-    assert not want(harness, inner, "change", priority=9)
-    assert not want(harness, run, "change", digest=define(harness, {"in": {"workflow": "inner", "deadline": "1h"}}))
+    assert not send_command(harness, inner, "change", priority=9)
+    assert not send_command(
+        harness, run, "change", digest=store_definition(harness, {"in": {"workflow": "inner", "deadline": "1h"}})
+    )
     assert harness.get_task(inner).priority == 9
 
 
@@ -151,10 +159,10 @@ def test_items_keep_start_timeout_when_tasks_are_generated_in_child_run(
     run = submit_run(harness, {"in": {"workflow": "inner"}}, workflows={"inner": inner})
     for _ in range(4):
         harness.advance(seconds=1)
-    within = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0))).id
-    before = harness.get_task(within, 2)
+    child_run = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0))).id
+    before = harness.get_task(child_run, 2)
     finish_call(harness, call_worker, "more", output={"tasks": {"new": call()}})
-    assert (harness.get_task(within, 2).ready_at, harness.get_task(within, 2).due_at) == (
+    assert (harness.get_task(child_run, 2).ready_at, harness.get_task(child_run, 2).due_at) == (
         before.ready_at,
         before.due_at,
     )
@@ -175,16 +183,16 @@ def test_child_run_with_generated_tasks_resumes_after_timeout(
 def test_tasks_downstream_of_skipped_task_use_latest_change(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "b": call(needs=["a"], args={"x": "{{ params.x }}"}), "c": call()})
     finish_call(harness, call_worker, "a", code=1)
-    assert not want(harness, run, "change", params={"x": "new"})
-    assert not want(harness, run, "skip", tasks=["a"], succeeded=True)
+    assert not send_command(harness, run, "change", params={"x": "new"})
+    assert not send_command(harness, run, "skip", tasks=["a"], succeeded=True)
     assert harness.last_dispatch("b").body["args"] == {"x": "new"}
 
 
 def test_map_that_never_started_uses_list_of_latest_change(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "m": call(needs=["a"], args=ARGS, for_each="{{ [params.x] }}"), "c": call()})
     finish_call(harness, call_worker, "a", code=1)
-    assert not want(harness, run, "change", params={"x": "new"})
-    assert not want(harness, run, "rerun")
+    assert not send_command(harness, run, "change", params={"x": "new"})
+    assert not send_command(harness, run, "rerun")
     finish_call(harness, call_worker, "a")
     assert harness.last_dispatch("m[0]").body["args"] == {"x": "new", "item": "new"}
 
@@ -192,7 +200,7 @@ def test_map_that_never_started_uses_list_of_latest_change(harness: SchedulerHar
 def test_items_of_finally_map_wait_for_rerun_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "z": call(for_each=[1]), "mail": call()}, "z", "mail")
     finish_all(harness, call_worker)
-    assert not want(harness, run, "rerun", tasks=["a"])
+    assert not send_command(harness, run, "rerun", tasks=["a"])
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["a"]
     assert sorted(finish_all(harness, call_worker)) == ["a", "mail", "z[0]"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -214,9 +222,9 @@ def test_map_skipped_and_rerun_in_one_tick_still_runs_its_items(
     skip = NewRunCommand(run, "skip", harness.now, None, '{"tasks": ["m"], "succeeded": true}')
     harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[skip]))))
     failure = call_worker.report(harness.last_dispatch("m[1]"), AttemptOutcome.FAILED, cause=FailureCause.ERROR)
-    assert not want(harness, run, "rerun", failure, tasks=["m"])
+    assert not send_command(harness, run, "rerun", failure, tasks=["m"])
     finish_call(harness, call_worker, "m[0]")
-    assert not want(
+    assert not send_command(
         harness,
         run,
         "rerun",
@@ -231,7 +239,7 @@ def test_approval_is_not_recorded_as_cause_of_map_result(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
     run = start(harness, {"m": call(for_each=[1], approve=True)})
-    assert not want(harness, run, "approve", tasks=["m"])
+    assert not send_command(harness, run, "approve", tasks=["m"])
     finish_call(harness, call_worker, "m[0]", code=code)
     assert (harness.get_task(run).state, harness.get_task(run).cause) == (
         TaskState.FAILED if code else TaskState.SUCCEEDED,
@@ -259,5 +267,5 @@ def test_item_with_false_condition_is_skipped_again_on_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"m": call(for_each=[1], when="item > 1")})
-    assert not want(harness, run, "rerun", tasks=["m[0]"])
+    assert not send_command(harness, run, "rerun", tasks=["m[0]"])
     assert (harness.get_states(run)["m[0]"], harness.dispatches) == (TaskState.SKIPPED, [])

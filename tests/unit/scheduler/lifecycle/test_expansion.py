@@ -27,7 +27,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commands, "CANCEL_BATCH_SIZE", 3)
 
 
-def web(size: int) -> dict[str, object]:
+def make_random_tasks(size: int) -> dict[str, object]:
     """Return `size` tasks, each of which depends on up to two random earlier tasks."""
     rng = Random(size)
     return {
@@ -51,7 +51,7 @@ def finish(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -> None:
 def test_large_run_is_written_in_chunks_without_duplicates(harness: SchedulerHarness, crashes: tuple[int, ...]) -> None:
     worker = FakeWorker("a", slots=100)
     harness.add_workers(worker)
-    run = insert_run(harness, web(30))
+    run = insert_run(harness, make_random_tasks(30))
     sizes = []
     harness.now += timedelta(seconds=1)
     for tick in range(40):
@@ -84,7 +84,9 @@ def test_tasks_start_before_run_is_fully_written(harness: SchedulerHarness) -> N
     assert harness.get_run(run).failed == 4
 
 
-def begin(harness: SchedulerHarness, tasks: dict[str, object], top: dict[str, object]) -> tuple[FakeWorker, RunId]:
+def start_large_run(
+    harness: SchedulerHarness, tasks: dict[str, object], top: dict[str, object]
+) -> tuple[FakeWorker, RunId]:
     """Submit a run, and run ticks until its first task is dispatched."""
     worker = FakeWorker("a", slots=100)
     harness.add_workers(worker)
@@ -100,21 +102,21 @@ def begin(harness: SchedulerHarness, tasks: dict[str, object], top: dict[str, ob
 
 def test_large_run_executes_finally_task_when_all_tasks_are_skipped_on_write(harness: SchedulerHarness) -> None:
     tasks = {f"t{n}": call(when="run.id == ''") for n in range(8)} | {"end": call()}
-    worker, run = begin(harness, tasks, {"finally": ["end"]})
+    worker, run = start_large_run(harness, tasks, {"finally": ["end"]})
     finish(harness, worker, run)
     assert harness.get_states(run)["end"] is TaskState.SUCCEEDED
 
 
 def test_failure_stops_run_that_is_still_being_written(harness: SchedulerHarness) -> None:
     tasks = {"first": call()} | {f"t{n}": call(delay="1h") for n in range(30)}
-    worker, run = begin(harness, tasks, {"on_failure": "stop"})
+    worker, run = start_large_run(harness, tasks, {"on_failure": "stop"})
     harness.deliver(worker.report(harness.dispatches[0], AttemptOutcome.FAILED))
     finish(harness, worker, run)
     assert harness.get_run(run).cancelled == 30
 
 
 def test_task_that_generates_tasks_is_written_last(harness: SchedulerHarness) -> None:
-    worker, run = begin(
+    worker, run = start_large_run(
         harness, {"first": call(generates_tasks=True)} | {f"t{n}": call(delay="1h") for n in range(30)}, {}
     )
     harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
@@ -124,14 +126,14 @@ def test_task_that_generates_tasks_is_written_last(harness: SchedulerHarness) ->
 
 
 def test_task_generating_tasks_in_partly_written_run_fails_with_reason(harness: SchedulerHarness) -> None:
-    worker, run = begin(harness, {f"t{n}": call(generates_tasks=True) for n in range(9)}, {})
+    worker, run = start_large_run(harness, {f"t{n}": call(generates_tasks=True) for n in range(9)}, {})
     harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
     assert "still being written" in harness.get_task(run, harness.dispatches[0].n).message
 
 
 def test_small_run_does_not_wait_for_large_run(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("a", slots=100))
-    insert_run(harness, web(100))
+    insert_run(harness, make_random_tasks(100))
     harness.advance(seconds=1)
     small = harness.submit({"a": call()})
     assert harness.get_run(small).state == RunState.RUNNING
@@ -142,7 +144,7 @@ def test_small_run_does_not_wait_for_large_run(harness: SchedulerHarness) -> Non
 def test_large_run_can_be_cancelled_at_any_point_of_expansion(harness: SchedulerHarness, after: int) -> None:
     worker = FakeWorker("a", slots=2)
     harness.add_workers(worker)
-    run = insert_run(harness, web(40))
+    run = insert_run(harness, make_random_tasks(40))
     harness.now += timedelta(seconds=1)
     for _ in range(after):
         harness.advance(seconds=0)

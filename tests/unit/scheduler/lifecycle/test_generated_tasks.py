@@ -19,14 +19,14 @@ PLANNED: dict[str, Any] = {
     "then": call(needs=["plan"]),
     "all": call(needs=[{"task": "plan", "with_generated": True}], args={"x": "{{ tasks.plan.output.note }}"}),
 }
-MORE = {"note": 7, "tasks": {"one": call(), "two": call(args={"x": "{{ tasks.one.output }}"})}}
+GENERATOR_OUTPUT = {"note": 7, "tasks": {"one": call(), "two": call(args={"x": "{{ tasks.one.output }}"})}}
 
 
 def test_output_generates_tasks_and_dependents_wait_for_them(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, PLANNED)
-    finish_call(harness, call_worker, "plan", output=MORE)
+    finish_call(harness, call_worker, "plan", output=GENERATOR_OUTPUT)
     assert harness.get_states(run) == {
         "plan": TaskState.SUCCEEDED,
         "then": TaskState.DISPATCHED,
@@ -46,7 +46,7 @@ def test_output_generates_tasks_and_dependents_wait_for_them(
 
 def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, PLANNED)
-    finish_call(harness, call_worker, "plan", output=MORE)
+    finish_call(harness, call_worker, "plan", output=GENERATOR_OUTPUT)
     for name in ("one", "two", "all", "then"):
         finish_call(harness, call_worker, name)
     harness.transact(
@@ -114,7 +114,7 @@ def test_output_supplied_by_operator_generates_tasks(
     if has_failed:
         finish_call(harness, call_worker, "plan", code=1)
     assert "are invalid" in send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output={"tasks": 3})
-    assert not send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output=MORE)
+    assert not send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output=GENERATOR_OUTPUT)
     assert harness.get_states(run)["all"] is TaskState.WAITING
     for name in ("one", "two", "all", "then"):
         finish_call(harness, call_worker, name)
@@ -126,7 +126,7 @@ def test_operator_output_without_tasks_removes_earlier_generated_tasks(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {"plan": call(generates_tasks=True)})
-    finish_call(harness, call_worker, "plan", output=MORE)
+    finish_call(harness, call_worker, "plan", output=GENERATOR_OUTPUT)
     finish_call(harness, call_worker, "one", code=1)
     assert not send_command(harness, run, "rerun", tasks=["plan"])
     finish_call(harness, call_worker, "plan", code=1)
@@ -140,7 +140,7 @@ def test_change_is_refused_if_tasks_were_generated_in_the_meantime(
 ) -> None:
     run = submit_run(harness, PLANNED)
     digest = harness.get_run(run).digest
-    finish_call(harness, call_worker, "plan", output=MORE)
+    finish_call(harness, call_worker, "plan", output=GENERATOR_OUTPUT)
     assert "plan added tasks" in send_command(harness, run, "change", digest=digest, priority=9, was={"digest": digest})
     assert harness.get_states(run)["two"] is TaskState.WAITING
 
@@ -181,7 +181,9 @@ def test_tasks_can_be_generated_in_same_tick_as_map_items_start(
 ) -> None:
     maps = {"get": call(needs=["first"], for_each=[1]), "cut": call(needs=[{"task": "get", "each": True}])}
     run = submit_run(harness, {"first": call(), "plan": call(generates_tasks=True), **maps})
-    harness.deliver(*(call_worker.report(harness.last_dispatch(name), output=MORE) for name in ("first", "plan")))
+    harness.deliver(
+        *(call_worker.report(harness.last_dispatch(name), output=GENERATOR_OUTPUT) for name in ("first", "plan"))
+    )
     for name in ("one", "two", "get[0]", "cut[0]"):
         finish_call(harness, call_worker, name)
     assert harness.get_run(run).state == RunState.SUCCEEDED

@@ -55,8 +55,8 @@ def test_task_fails_if_until_condition_never_becomes_true(harness: SchedulerHarn
 def test_when_condition_is_evaluated_only_before_first_iteration_and_on_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    again = call(when="tasks.a.output == iteration", repeat={"max": 2})
-    run = submit_run(harness, {"a": call(), "again": again})
+    loop_task = call(when="tasks.a.output == iteration", repeat={"max": 2})
+    run = submit_run(harness, {"a": call(), "again": loop_task})
     finish_call(harness, call_worker, "a", output=1)
     for _ in range(2):
         finish_call(harness, call_worker, "again")
@@ -146,9 +146,9 @@ def test_sub_workflow_can_be_repeated(harness: SchedulerHarness, call_worker: Fa
     ],
 )
 def test_invalid_repeat_is_rejected(task: dict[str, Any], description: str) -> None:
-    with pytest.raises(InvalidWorkflowError) as reported:
+    with pytest.raises(InvalidWorkflowError) as error_info:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}})
-    assert description in str(reported.value)
+    assert description in str(error_info.value)
 
 
 def test_job_that_exits_with_checkpoint_code_continues_without_failing(harness: SchedulerHarness) -> None:

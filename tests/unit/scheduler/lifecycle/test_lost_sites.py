@@ -61,12 +61,12 @@ def test_run_leaves_lost_site_when_rerun_from_start(harness: SchedulerHarness) -
     harness.deliver(north.report(harness.grant(north, harness.last_dispatch("a"))))
     harness.grant(north, harness.last_dispatch("b"))
     harness.expire_other_workers(south)
-    for again, site in (("b", "north"), ("a", None)):
+    for task_name, site in (("b", "north"), ("a", None)):
         harness.transact(
-            lambda tx, again=again: tx.write(
+            lambda tx, task_name=task_name: tx.write(
                 ChangeSet(
                     commands=CommandChanges(
-                        new=[NewRunCommand(run, "rerun", harness.now, None, f'{{"tasks":["{again}"]}}')]
+                        new=[NewRunCommand(run, "rerun", harness.now, None, f'{{"tasks":["{task_name}"]}}')]
                     )
                 )
             )

@@ -52,7 +52,7 @@ class MapReaderRun:
         finish_call(self.harness, self.call_worker, "list", output="na")
         self.harness.advance(seconds=1)
 
-    def page(self) -> ReportBatch:
+    def read_page(self) -> ReportBatch:
         dispatch = self.harness.last_dispatch("each[]")
         grant = self.harness.grant(self.stager, dispatch)
         assignment = Assignment(dispatch, self.site, grant.token, self.stager.instance_id, None, discard_log)
@@ -63,9 +63,9 @@ class MapReaderRun:
         except TaskFailedError as error:
             return self.stager.report(grant, AttemptOutcome.FAILED, cause=error.cause, message=str(error))
 
-    def read(self) -> None:
+    def read_all_pages(self) -> None:
         while self.states["each[]"] is TaskState.DISPATCHED:
-            self.harness.deliver(self.page())
+            self.harness.deliver(self.read_page())
         self.harness.advance(seconds=1)
         self.harness.check_invariants()
 
@@ -84,13 +84,13 @@ class MapReaderRun:
         )
         return [item for part in parts if part for item in json.loads(part.items)]
 
-    def succeeds_with(self, *names: str) -> None:
+    def finish_and_assert_succeeded(self, *names: str) -> None:
         for name in names:
             finish_call(self.harness, self.call_worker, name)
         assert self.harness.get_run(self.run).state == RunState.SUCCEEDED
         self.harness.check_invariants()
 
-    def has_failed(self, description: str) -> None:
+    def assert_failed(self, description: str) -> None:
         assert description in (self.harness.get_task(self.run, 1).message or "")
         assert self.harness.get_run(self.run).state == RunState.FAILED
         assert "each[0]" not in self.states
@@ -121,16 +121,16 @@ def test_each_line_becomes_item_that_other_maps_can_chain_to(
     reading: MapReaderRun, fields: dict[str, Any], text: str, items: list[Any]
 ) -> None:
     reading.begin(text, {**fields, "made_by": "list"}, next=call(needs=[{"task": "each", "each": True}], **ITEM))
-    reading.read()
+    reading.read_all_pages()
     names = [f"{task}[{n}]" for task in ("each", "next") for n in range(len(items))]
-    reading.succeeds_with(*names)
+    reading.finish_and_assert_succeeded(*names)
     assert [reading.harness.last_dispatch(name).body["args"]["x"] for name in names] == items * 2
 
 
 def test_fifty_thousand_items_keep_their_order_and_are_stored_once(reading: MapReaderRun) -> None:
     names = [f"photos/2026/img-{n:06}.png" for n in range(50_000)]
     reading.begin("\n".join(names), {**FILE, "max_items": 50_000, "max_parallel": 2})
-    reading.read()
+    reading.read_all_pages()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (names, [])
 
 
@@ -139,26 +139,26 @@ def test_crashes_and_duplicate_reports_neither_lose_nor_duplicate_pages(
 ) -> None:
     reading.begin(TWO_PAGES)
     for _ in range(2):
-        report = reading.page()
+        report = reading.read_page()
         harness.deliver(report, report)
         harness.crash()
         harness.add_workers(reading.call_worker, reading.stager)
         harness.deliver(report)
     harness.advance(seconds=1)
     assert reading.list_stored_items() == TWO_PAGES.split()
-    reading.succeeds_with("each[0]", "each[1]")
+    reading.finish_and_assert_succeeded("each[0]", "each[1]")
 
 
 def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
-    reading.harness.deliver(reading.page())
+    reading.harness.deliver(reading.read_page())
     reading.file.write_text("c")
-    reading.read()
-    reading.has_failed("names: the file changed while it was being read")
+    reading.read_all_pages()
+    reading.assert_failed("names: the file changed while it was being read")
     reading.send_command("rerun")
-    reading.read()
+    reading.read_all_pages()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (["c"], [])
-    reading.succeeds_with("each[0]")
+    reading.finish_and_assert_succeeded("each[0]")
 
 
 @pytest.mark.parametrize(
@@ -185,14 +185,14 @@ def test_malicious_file_fails_map_before_any_item_starts(
     reading.begin("", {"json_lines": "names", "made_by": "list", "key": "item", "tolerate": "100%"}, next=follower)
     reading.file.unlink()
     make(reading.file)
-    reading.read()
-    reading.has_failed(description)
+    reading.read_all_pages()
+    reading.assert_failed(description)
     assert reading.states["next"] is TaskState.UPSTREAM_FAILED
 
 
 def test_templated_path_cannot_escape_run_directory(reading: MapReaderRun) -> None:
     reading.begin("", {**FILE, "lines": "{{ '..' }}/names"})
-    reading.has_failed("in the run's directory")
+    reading.assert_failed("in the run's directory")
 
 
 @pytest.mark.parametrize("output", [None, {"items": 1, "next": None}, {"items": [], "next": {}}])
@@ -202,7 +202,7 @@ def test_malformed_reader_output_fails_map(reading: MapReaderRun, harness: Sched
         reading.stager.report(harness.grant(reading.stager, harness.last_dispatch("each[]")), output=output)
     )
     harness.advance(seconds=1)
-    reading.has_failed("did not return a valid list of lines")
+    reading.assert_failed("did not return a valid list of lines")
 
 
 def test_skipped_map_reads_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -213,24 +213,24 @@ def test_skipped_map_reads_nothing(harness: SchedulerHarness, call_worker: FakeW
 
 def test_map_cancelled_while_reading_has_one_reader_after_retry(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
-    report = reading.page()
+    report = reading.read_page()
     reading.send_command("cancel")
     reading.harness.deliver(report)
     reading.harness.advance(seconds=1)
     assert reading.harness.get_run(reading.run).state == RunState.CANCELLED
     reading.send_command("rerun")
-    reading.read()
-    reading.succeeds_with("each[0]", "each[1]")
+    reading.read_all_pages()
+    reading.finish_and_assert_succeeded("each[0]", "each[1]")
 
 
 def test_partly_read_file_fails_map_even_if_reader_is_marked_succeeded(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
-    report = reading.page()
+    report = reading.read_page()
     reading.send_command("pause")
     reading.harness.deliver(report)
     assert reading.send_command("skip", tasks=["each[]"], succeeded=True) is None
     reading.send_command("resume")
-    reading.has_failed("each[] was stopped")
+    reading.assert_failed("each[] was stopped")
 
 
 @pytest.mark.parametrize(
@@ -260,7 +260,7 @@ def test_rerun_keeps_item_list_unless_fresh_items_are_requested(
     reading: MapReaderRun, harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     reading.begin("a\nb", next=call(needs=[{"task": "each", "each": True}], **ITEM), last=call(needs=["each", "next"]))
-    reading.read()
+    reading.read_all_pages()
     for name, code in (("each[0]", 0), ("next[0]", 0), ("each[1]", 1)):
         finish_call(harness, call_worker, name, code=code)
     reading.file.write_text("c")
@@ -268,8 +268,8 @@ def test_rerun_keeps_item_list_unless_fresh_items_are_requested(
     assert (harness.last_dispatch().attempt, harness.last_dispatch().body["args"]) == (2, {"x": "b"})
     finish_call(harness, call_worker, "each[1]", code=1)
     assert reading.send_command("rerun", fresh_items=True) is None
-    reading.read()
-    reading.succeeds_with("each[0]", "next[0]", "last")
+    reading.read_all_pages()
+    reading.finish_and_assert_succeeded("each[0]", "next[0]", "last")
     assert [harness.last_dispatch(name).body["args"]["x"] for name in ("each[0]", "next[0]")] == ["c", "c"]
 
 
@@ -278,14 +278,14 @@ def test_fresh_items_apply_only_to_whole_maps_of_any_source(
     reading: MapReaderRun, harness: SchedulerHarness, over: Any
 ) -> None:
     reading.begin("", {"over": over})
-    reading.succeeds_with("each[0]")
+    reading.finish_and_assert_succeeded("each[0]")
     assert "name its map, each" in str(reading.send_command("rerun", tasks=["each[0]"], fresh_items=True))
     assert "no map would be rerun" in str(
         reading.send_command("rerun", tasks=["list"], skip_downstream=True, fresh_items=True)
     )
     assert reading.send_command("rerun", tasks=["each"], fresh_items=True) is None
     assert (harness.last_dispatch().n, harness.last_dispatch().body["args"]) == (3, {"x": "na"})
-    reading.succeeds_with("each[0]")
+    reading.finish_and_assert_succeeded("each[0]")
 
 
 def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) -> None:
@@ -300,21 +300,21 @@ def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) 
 
 def test_maps_that_start_together_each_have_own_reader(reading: MapReaderRun) -> None:
     reading.begin("a", other=call(for_each=FILE), third=call(for_each="[tasks.list.output]"))
-    reading.read()
+    reading.read_all_pages()
     assert {"each[]", "each[0]", "other[]", "third[0]"} <= reading.states.keys()
 
 
 def test_finally_map_rereads_file_after_its_writer_is_rerun(reading: MapReaderRun) -> None:
     reading.begin("a", closing=("each",))
-    reading.read()
-    reading.succeeds_with("each[0]")
+    reading.read_all_pages()
+    reading.finish_and_assert_succeeded("each[0]")
     reading.file.write_text("b")
     assert reading.send_command("rerun", tasks=["list"]) is None
     finish_call(reading.harness, reading.call_worker, "list")
     reading.harness.advance(seconds=1)
-    reading.read()
+    reading.read_all_pages()
     assert reading.list_stored_items() == ["b"]
-    reading.succeeds_with("each[0]")
+    reading.finish_and_assert_succeeded("each[0]")
 
 
 def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,24 +21,24 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 ITEM = {"args": {"x": "{{ item }}"}}
 
 
-def end(
-    harness: SchedulerHarness, call_worker: FakeWorker, name: str, output: Any = None, *, well: bool = True
+def finish_task(
+    harness: SchedulerHarness, call_worker: FakeWorker, name: str, output: Any = None, *, succeeds: bool = True
 ) -> None:
     dispatch = harness.last_dispatch(name)
-    if well:
+    if succeeds:
         harness.deliver(call_worker.report(dispatch, output=output))
     else:
         harness.deliver(call_worker.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no"))
 
 
-def begin(harness: SchedulerHarness, tasks: dict[str, Any]) -> RunId:
+def start_run(harness: SchedulerHarness, tasks: dict[str, Any]) -> RunId:
     run = harness.submit(tasks)
     harness.advance(seconds=1)
     return run
 
 
 def test_map_runs_task_for_each_item_and_outputs_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(
+    run = start_run(
         harness, {"each": call(for_each=[5, 6, 7], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})}
     )
     assert harness.get_states(run) == {
@@ -46,15 +46,15 @@ def test_map_runs_task_for_each_item_and_outputs_list(harness: SchedulerHarness,
     }  # fmt: skip
     assert harness.get_task(run, 3).spec == '{"function":"demo.f","args":{"x":6}}'
     for n in (2, 0, 1):
-        end(harness, call_worker, f"each[{n}]", output=n * 10)
+        finish_task(harness, call_worker, f"each[{n}]", output=n * 10)
     assert harness.last_dispatch("all").body["args"] == {"them": [0, 10, 20]}
-    end(harness, call_worker, "all")
+    finish_task(harness, call_worker, "all")
     assert (harness.get_run(run).state, harness.get_run(run).tasks) == (RunState.SUCCEEDED, 5)
     harness.check_invariants()
 
 
 def test_map_over_empty_list_succeeds(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(harness, {"each": call(for_each=[], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})})
+    run = start_run(harness, {"each": call(for_each=[], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})})
     assert harness.last_dispatch("all").body["args"] == {"them": []}
     assert harness.get_states(run)["each"] is TaskState.SUCCEEDED
 
@@ -70,33 +70,33 @@ def test_items_that_finish_on_creation_keep_their_position_in_output(
 ) -> None:
     over = {"over": "tasks.a.output", "max_items": number, "tolerate": "100%"}
     ends = {"them": "{{ tasks.each.output }}", "states": "{{ tasks.each.states }}"}
-    begin(harness, {"a": call(), "each": call(for_each=over, **each), "all": call(needs=["each"], args=ends)})
-    end(harness, call_worker, "a", output=[0] * number)
+    start_run(harness, {"a": call(), "each": call(for_each=over, **each), "all": call(needs=["each"], args=ends)})
+    finish_task(harness, call_worker, "a", output=[0] * number)
     harness.advance(seconds=1)
     assert harness.last_dispatch("all").body["args"] == {"them": [None] * number, "states": [state] * number}
 
 
 def test_empty_map_has_empty_state_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     count = call(needs=[{"task": "each", "on": "done"}], args={"n": "{{ tasks.each.states | length }}"})
-    begin(harness, {"each": call(for_each=[], **ITEM), "count": count})
+    start_run(harness, {"each": call(for_each=[], **ITEM), "count": count})
     assert harness.last_dispatch("count").body["args"] == {"n": 0}
 
 
 def test_items_can_come_from_task_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = call(for_each={"over": "tasks.a.output.files", "key": "item.name"}, args={"x": "{{ item.n }}"})
-    run = begin(harness, {"a": call(), "each": each, "last": call(needs=["each"])})
-    end(harness, call_worker, "a", output={"files": [{"name": "one", "n": 1}, {"name": "two", "n": 2}]})
+    run = start_run(harness, {"a": call(), "each": each, "last": call(needs=["each"])})
+    finish_task(harness, call_worker, "a", output={"files": [{"name": "one", "n": 1}, {"name": "two", "n": 2}]})
     assert harness.last_dispatch("each[two]").body["args"] == {"x": 2}
-    end(harness, call_worker, "each[two]")
-    end(harness, call_worker, "each[one]")
-    end(harness, call_worker, "last")
+    finish_task(harness, call_worker, "each[two]")
+    finish_task(harness, call_worker, "each[one]")
+    finish_task(harness, call_worker, "last")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_item_key_can_use_task_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = call(for_each={"over": "tasks.a.output.files", "key": "tasks.a.output.day ~ item"}, **ITEM)
-    run = begin(harness, {"a": call(), "each": each})
-    end(harness, call_worker, "a", output={"day": "mon", "files": [1]})
+    run = start_run(harness, {"a": call(), "each": each})
+    finish_task(harness, call_worker, "a", output={"day": "mon", "files": [1]})
     assert harness.get_states(run)["each[mon1]"] is TaskState.DISPATCHED
 
 
@@ -118,8 +118,8 @@ def test_invalid_item_list_fails_map_before_any_item_starts(
     harness: SchedulerHarness, call_worker: FakeWorker, output: Any, description: str
 ) -> None:
     each = call(for_each={"over": "tasks.a.output", "key": "item", "max_items": 10}, **ITEM)
-    run = begin(harness, {"a": call(), "each": each})
-    end(harness, call_worker, "a", output=output)
+    run = start_run(harness, {"a": call(), "each": each})
+    finish_task(harness, call_worker, "a", output=output)
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "each": TaskState.FAILED}
     assert harness.get_task(run, 1).message == description
 
@@ -131,10 +131,10 @@ def test_item_failures_are_tolerated_up_to_configured_amount(
     harness: SchedulerHarness, call_worker: FakeWorker, tolerate: Any, state: TaskState
 ) -> None:
     each = call(for_each={"over": [1, 2, 3], "tolerate": tolerate}, **ITEM)
-    run = begin(harness, {"each": each, "all": call(args={"them": "{{ tasks.each.output }}"})})
-    end(harness, call_worker, "each[0]", output=1)
-    end(harness, call_worker, "each[1]", well=False)
-    end(harness, call_worker, "each[2]", output=3)
+    run = start_run(harness, {"each": each, "all": call(args={"them": "{{ tasks.each.output }}"})})
+    finish_task(harness, call_worker, "each[0]", output=1)
+    finish_task(harness, call_worker, "each[1]", succeeds=False)
+    finish_task(harness, call_worker, "each[2]", output=3)
     assert harness.get_states(run)["each"] is state
     assert harness.get_run(run).failed == (state is TaskState.FAILED)
     assert len(harness.alerts) == (state is TaskState.FAILED)
@@ -149,8 +149,8 @@ def test_fail_fast_map_starts_no_more_items_and_cancels_active_ones(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     each = call(for_each={"over": list(range(9)), "max_parallel": 3, "on_failure": "fail_fast"}, **ITEM)
-    run = begin(harness, {"each": each})
-    end(harness, call_worker, "each[1]", well=False)
+    run = start_run(harness, {"each": each})
+    finish_task(harness, call_worker, "each[1]", succeeds=False)
     harness.advance(seconds=10)  # Direct calls get a short time to finish before they count as cancelled.
     found = harness.get_states(run)
     assert found == {
@@ -165,8 +165,8 @@ def test_fail_fast_map_starts_no_more_items_and_cancels_active_ones(
 def test_fail_fast_map_cancels_active_items_when_all_have_started(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = begin(harness, {"each": call(for_each={"over": [1, 2], "on_failure": "fail_fast"}, **ITEM)})
-    end(harness, call_worker, "each[0]", well=False)
+    run = start_run(harness, {"each": call(for_each={"over": [1, 2], "on_failure": "fail_fast"}, **ITEM)})
+    finish_task(harness, call_worker, "each[0]", succeeds=False)
     harness.advance(seconds=10)
     assert harness.get_states(run) == {
         "each": TaskState.FAILED,
@@ -179,11 +179,11 @@ def test_max_parallel_is_respected_and_condition_skips_single_items(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     each = call(for_each={"over": [1, 2, 3, 4, 5], "max_parallel": 2}, when="item != 2", **ITEM)
-    run = begin(harness, {"each": each})
+    run = start_run(harness, {"each": each})
     for n in (0, 2, 3, 4):
         active = [name for name, state in harness.get_states(run).items() if state is TaskState.DISPATCHED]
         assert len(active) == min(2, 5 - n)
-        end(harness, call_worker, f"each[{n}]")
+        finish_task(harness, call_worker, f"each[{n}]")
     assert harness.get_states(run)["each[1]"] is TaskState.SKIPPED
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
@@ -192,9 +192,9 @@ def test_max_parallel_is_respected_and_condition_skips_single_items(
 def test_long_map_creates_rows_only_for_active_and_finished_items(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = begin(harness, {"each": call(for_each={"over": [*range(5_000)], "max_items": 5_000}, **ITEM)})
-    made = harness.get_run(run).tasks - 1
-    assert MIN_ACTIVE_ITEMS <= made < 3 * MAX_ITEMS_PER_TICK
+    run = start_run(harness, {"each": call(for_each={"over": [*range(5_000)], "max_items": 5_000}, **ITEM)})
+    created = harness.get_run(run).tasks - 1
+    assert MIN_ACTIVE_ITEMS <= created < 3 * MAX_ITEMS_PER_TICK
     done = 0
     while harness.get_run(run).state == RunState.RUNNING:
         dispatches = [dispatch for dispatch in harness.dispatches if dispatch.run == run]
@@ -215,11 +215,11 @@ def test_items_with_large_child_runs_start_over_several_ticks(harness: Scheduler
     harness.submit_and_get_reply(
         submit.model_copy(update={"workflow": {**submit.workflow, "workflows": {"inner": inner}}})
     )
-    begun = []
+    started_counts = []
     while len(harness.list_runs()) < 13:
         harness.advance(seconds=1)
-        begun.append(len(harness.list_runs()) - 1)
-    assert begun == [5, 10, 12]
+        started_counts.append(len(harness.list_runs()) - 1)
+    assert started_counts == [5, 10, 12]
 
 
 def test_throttled_run_starts_items_as_other_tasks_finish(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -229,14 +229,14 @@ def test_throttled_run_starts_items_as_other_tasks_finish(harness: SchedulerHarn
     (run,) = harness.list_runs()
     for n, name in enumerate(["a", "b", *(f"each[{n}]" for n in range(9))]):
         assert harness.get_run(run).tasks == 3 + min(n, 9)
-        end(harness, call_worker, name)
+        finish_task(harness, call_worker, name)
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_map_continues_after_scheduler_crash(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(harness, {"each": call(for_each={"over": [1, 2, 3, 4], "max_parallel": 1}, **ITEM)})
+    run = start_run(harness, {"each": call(for_each={"over": [1, 2, 3, 4], "max_parallel": 1}, **ITEM)})
     for n in range(4):
-        end(harness, call_worker, f"each[{n}]")
+        finish_task(harness, call_worker, f"each[{n}]")
         harness.crash()
         harness.deliver(call_worker.heartbeat())
         harness.advance(seconds=1)
@@ -244,7 +244,7 @@ def test_map_continues_after_scheduler_crash(harness: SchedulerHarness, call_wor
 
 
 def test_cancelling_run_ends_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(harness, {"each": call(for_each={"over": [*range(9)], "max_parallel": 2}, **ITEM)})
+    run = start_run(harness, {"each": call(for_each={"over": [*range(9)], "max_parallel": 2}, **ITEM)})
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
@@ -257,9 +257,9 @@ def test_cancelling_run_ends_its_map(harness: SchedulerHarness, call_worker: Fak
 
 def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = call(for_each={"over": [5, 6, 7], "max_parallel": 1}, **ITEM)
-    run = begin(harness, {"each": each, "all": call(args={"them": "{{ tasks.each.output }}"})})
-    for n, well in enumerate([True, False, True]):
-        end(harness, call_worker, f"each[{n}]", output=n, well=well)
+    run = start_run(harness, {"each": each, "all": call(args={"them": "{{ tasks.each.output }}"})})
+    for n, succeeds in enumerate([True, False, True]):
+        finish_task(harness, call_worker, f"each[{n}]", output=n, succeeds=succeeds)
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
@@ -272,7 +272,7 @@ def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness,
         "each[1]": TaskState.DISPATCHED,
         "each[2]": TaskState.SUCCEEDED,
     }
-    end(harness, call_worker, "each[1]", output=1)
+    finish_task(harness, call_worker, "each[1]", output=1)
     assert harness.last_dispatch("all").body["args"] == {"them": [0, 1, 2]}
 
 
@@ -280,8 +280,8 @@ def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness,
 def test_map_waits_for_all_items_after_operator_skips_or_reruns_one(
     harness: SchedulerHarness, call_worker: FakeWorker, what: Any
 ) -> None:
-    run = begin(harness, {"each": call(for_each=[1, 2], **ITEM)})
-    end(harness, call_worker, "each[0]", well=False)
+    run = start_run(harness, {"each": call(for_each=[1, 2], **ITEM)})
+    finish_task(harness, call_worker, "each[0]", succeeds=False)
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
@@ -292,33 +292,33 @@ def test_map_waits_for_all_items_after_operator_skips_or_reruns_one(
     harness.advance(seconds=2)
     assert harness.get_states(run)["each"] is TaskState.DEFERRED
     if what == "rerun":
-        end(harness, call_worker, "each[0]")
-    end(harness, call_worker, "each[1]")
+        finish_task(harness, call_worker, "each[0]")
+    finish_task(harness, call_worker, "each[1]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_retry_ignores_items_of_earlier_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(harness, {"a": call(), "each": call(for_each="tasks.a.output", **ITEM)})
+    run = start_run(harness, {"a": call(), "each": call(for_each="tasks.a.output", **ITEM)})
     for failing in (0, 1):
-        end(harness, call_worker, "a", output=[1, 2])
+        finish_task(harness, call_worker, "a", output=[1, 2])
         for n in (0, 1):
-            end(harness, call_worker, f"each[{n}]", well=n != failing)
+            finish_task(harness, call_worker, f"each[{n}]", succeeds=n != failing)
         harness.dispatches.clear()
-        again = ("rerun", '{"tasks":["a"]}') if failing == 0 else ("rerun", None)
+        command = ("rerun", '{"tasks":["a"]}') if failing == 0 else ("rerun", None)
         harness.transact(
-            lambda tx, again=again: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, again[0], harness.now, None, again[1])]))
+            lambda tx, command=command: tx.write(
+                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, command[0], harness.now, None, command[1])]))
             )
         )
         harness.advance(seconds=2)
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["each[1]"]
-    end(harness, call_worker, "each[1]")
+    finish_task(harness, call_worker, "each[1]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(harness, {"each": call(for_each=[{"n": 1}, {}], args={"x": "{{ item.n }}"})})
-    end(harness, call_worker, "each[0]")
+    run = start_run(harness, {"each": call(for_each=[{"n": 1}, {}], args={"x": "{{ item.n }}"})})
+    finish_task(harness, call_worker, "each[0]")
     description = harness.get_task(run, 2).message
     harness.dispatches.clear()
     harness.transact(
@@ -333,10 +333,10 @@ def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, 
 
 
 def test_rerun_of_succeeded_map_runs_all_items_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(harness, {"each": call(for_each=[1, 2, 3], when="item != 2", **ITEM)})
+    run = start_run(harness, {"each": call(for_each=[1, 2, 3], when="item != 2", **ITEM)})
     for _ in range(2):
-        end(harness, call_worker, "each[0]")
-        end(harness, call_worker, "each[2]")
+        finish_task(harness, call_worker, "each[0]")
+        finish_task(harness, call_worker, "each[2]")
         assert harness.get_run(run).state == RunState.SUCCEEDED
         harness.dispatches.clear()
         harness.transact(
@@ -351,9 +351,11 @@ def test_rerun_of_succeeded_map_runs_all_items_again(harness: SchedulerHarness, 
 
 
 def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = begin(harness, {"each": call(for_each=[1, 2], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})})
-    end(harness, call_worker, "each[0]")
-    end(harness, call_worker, "each[1]", well=False)
+    run = start_run(
+        harness, {"each": call(for_each=[1, 2], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})}
+    )
+    finish_task(harness, call_worker, "each[0]")
+    finish_task(harness, call_worker, "each[1]", succeeds=False)
     detail = '{"tasks":["each"],"succeeded":true,"output":[9]}'
     harness.transact(
         lambda tx: tx.write(
@@ -362,7 +364,7 @@ def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, ca
     )
     harness.advance(seconds=2)
     assert harness.last_dispatch("all").body["args"] == {"them": [9]}
-    end(harness, call_worker, "all")
+    finish_task(harness, call_worker, "all")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -373,7 +375,7 @@ def test_items_with_expensive_conditions_start_over_several_ticks(
     costly = f"[{', '.join(['item.same == item.same'] * 200)}] == [] or item.n >= 0"
     items = [{"n": n, "same": [1] * 1_500} for n in range(20)]
     each = call(for_each={"over": items}, when=costly, args={"x": "{{ item.n }}"})
-    run = begin(harness, {"each": each})
+    run = start_run(harness, {"each": each})
     first = len(harness.get_states(run)) - 1
     assert 0 < first < 20
     for _ in range(20 // first):
@@ -385,13 +387,13 @@ def test_items_with_expensive_conditions_start_over_several_ticks(
 def test_oversized_combined_outputs_fail_consumer_without_being_read(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = begin(
+    run = start_run(
         harness, {"each": call(for_each=[*range(10)], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})}
     )
     for n in range(9):
-        end(harness, call_worker, f"each[{n}]", output="x" * 60_000)
+        finish_task(harness, call_worker, f"each[{n}]", output="x" * 60_000)
     monkeypatch.setattr("warrener.db.queries.maps.MapQueries.list_item_results", None)
-    end(harness, call_worker, "each[9]")
+    finish_task(harness, call_worker, "each[9]")
     assert harness.get_states(run)["all"] is TaskState.FAILED
     assert str(harness.get_task(run, 1).message).startswith("the outputs of the 10 items of 'each' have 540,")
 
@@ -411,7 +413,7 @@ def test_items_that_finish_on_creation_store_no_copy_of_parameters(
     run = submit_run(harness, {"a": call(), "each": call(for_each=over, **each)}, params=LONG)
     harness.add_workers(caller := FakeWorker("call-a"))
     harness.advance(seconds=1)
-    end(harness, caller, "a", output=[0] * 20)
+    finish_task(harness, caller, "a", output=[0] * 20)
     harness.advance(seconds=1)
     items = harness.transact(lambda tx: tx.tasks.list_by_run(run))[2:]
     assert len(items) == 20
@@ -425,9 +427,9 @@ def test_tick_creates_few_items_when_each_stores_long_parameter(
     harness.add_workers(FakeWorker("call-a", slots=1_000))
     stored = call(args={"x": "{{ params.long | length }}{{ attempt }}"}, **needs)
     run = submit_run(harness, {"first": call(for_each=[*range(200)]), "each": stored}, params=LONG)
-    made = [0]
+    created = [0]
     for _ in range(8):
         harness.advance(seconds=1)
-        made.append(sum(name.startswith("each[") for name in harness.get_states(run)))
-    assert made[-1] == 200
-    assert max(after - before for before, after in pairwise(made)) <= 60
+        created.append(sum(name.startswith("each[") for name in harness.get_states(run)))
+    assert created[-1] == 200
+    assert max(after - before for before, after in pairwise(created)) <= 60

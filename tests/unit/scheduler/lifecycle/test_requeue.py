@@ -26,7 +26,7 @@ def worker(harness: SchedulerHarness) -> FakeWorker:
     return worker
 
 
-def lose(harness: SchedulerHarness, worker: FakeWorker, *, begun: bool = True) -> None:
+def report_lost_attempt(harness: SchedulerHarness, worker: FakeWorker, *, begun: bool = True) -> None:
     harness.deliver(
         worker.report(
             harness.grant(worker, harness.last_dispatch()),
@@ -38,7 +38,7 @@ def lose(harness: SchedulerHarness, worker: FakeWorker, *, begun: bool = True) -
 
 
 def grant_too_late(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    lose(harness, worker, begun=False)
+    report_lost_attempt(harness, worker, begun=False)
 
 
 def lose_queue(harness: SchedulerHarness, _: FakeWorker) -> None:
@@ -51,13 +51,13 @@ def never_claim(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.deliver(worker.heartbeat())
 
 
-def sit_out_backoff(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -> None:
+def wait_for_backoff(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -> None:
     if harness.get_task(run).state is TaskState.WAITING:
         harness.now = harness.get_task(run).due_at
         harness.deliver(worker.heartbeat())
 
 
-@pytest.mark.parametrize("fault", [lose, grant_too_late, lose_queue, never_claim])
+@pytest.mark.parametrize("fault", [report_lost_attempt, grant_too_late, lose_queue, never_claim])
 def test_repeated_requeues_back_off_and_eventually_fail_task(
     harness: SchedulerHarness,
     worker: FakeWorker,
@@ -70,12 +70,12 @@ def test_repeated_requeues_back_off_and_eventually_fail_task(
         assert harness.get_task(run).ready_at == START, "it keeps its age"
         dispatched_at.append(harness.get_task(run).dispatched_at)
         fault(harness, worker)
-        sit_out_backoff(harness, worker, run)
+        wait_for_backoff(harness, worker, run)
     row = harness.get_task(run)
     assert (row.state, row.cause, row.attempt, row.tries) == (
         TaskState.FAILED,
         "lost",
-        MAX_LOST_ATTEMPTS if fault is lose else 12,
+        MAX_LOST_ATTEMPTS if fault is report_lost_attempt else 12,
         0,
     )
     gaps_s = [(after - before).total_seconds() for before, after in pairwise(dispatched_at)]
@@ -97,14 +97,14 @@ def test_ordinary_failure_resets_count_of_lost_attempts(harness: SchedulerHarnes
     run = harness.submit({"a": job(retry={"count": 1, "delay": 5})})
     for _ in range(2):
         for _ in range(MAX_LOST_ATTEMPTS - 1):
-            lose(harness, worker)
-            sit_out_backoff(harness, worker, run)
+            report_lost_attempt(harness, worker)
+            wait_for_backoff(harness, worker, run)
         harness.deliver(
             worker.report(
                 harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT
             )
         )
-        sit_out_backoff(harness, worker, run)
+        wait_for_backoff(harness, worker, run)
     assert (harness.get_task(run).cause, harness.get_task(run).tries) == ("exit", 2)
 
 
@@ -140,7 +140,7 @@ def test_grants_that_start_nothing_do_not_stop_start_timeout(harness: SchedulerH
     run = harness.submit({"a": job(start_timeout="5s")})
     while harness.now < START + timedelta(seconds=5):
         grant_too_late(harness, worker)
-        sit_out_backoff(harness, worker, run)
+        wait_for_backoff(harness, worker, run)
     harness.deliver()
     assert_expired(harness, run)
     assert harness.get_task(run).finished_at == START + timedelta(seconds=5)
@@ -148,7 +148,7 @@ def test_grants_that_start_nothing_do_not_stop_start_timeout(harness: SchedulerH
 
 def test_task_that_has_started_once_does_not_expire(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(start_timeout="3s")})
-    lose(harness, worker)
+    report_lost_attempt(harness, worker)
     harness.advance(seconds=9)
     harness.grant(worker, harness.last_dispatch())
     assert harness.get_task(run).state is TaskState.RUNNING

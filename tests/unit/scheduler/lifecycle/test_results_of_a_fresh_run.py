@@ -95,7 +95,7 @@ def test_stage_dispatch_includes_iteration_number() -> None:
     assert driver.get_dispatch("get").iteration == 2
 
 
-def rescued(done: dict[str, Any]) -> RunDriver:
+def start_rescued_run(done: dict[str, Any]) -> RunDriver:
     driver = RunDriver({"unrelated": call()})
     driver.finish()
     tasks = {"make": call(), "use": call(needs=["make"]), "drop": call(cleanup={"of": "make"}), "rest": call()}
@@ -106,11 +106,11 @@ def rescued(done: dict[str, Any]) -> RunDriver:
 
 
 def test_rescued_task_is_cleaned_up() -> None:
-    assert rescued({"make": 1}).finish() == ["rest", "use", "drop"]
+    assert start_rescued_run({"make": 1}).finish() == ["rest", "use", "drop"]
 
 
 def test_resource_is_recreated_if_its_cleanup_was_rescued() -> None:
-    driver = rescued({"make": 1, "use": 1, "drop": 1})
+    driver = start_rescued_run({"make": 1, "use": 1, "drop": 1})
     assert driver.finish() == ["rest"]
     driver.command("rerun", tasks=["use"])
     assert driver.finish() == ["make", "use", "drop"]

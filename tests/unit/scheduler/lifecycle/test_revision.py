@@ -47,9 +47,9 @@ def revise(
         lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=rows), commands=CommandChanges(new=[command])))
     )
     harness.advance(seconds=1)
-    reported = harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1]
-    assert reported.action == what
-    return reported.problem or ""
+    audit_entry = harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1]
+    assert audit_entry.action == what
+    return audit_entry.problem or ""
 
 
 def test_unstarted_tasks_use_new_parameters(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -135,14 +135,14 @@ def test_rerun_with_revised_workflow_repeats_changed_tasks(harness: SchedulerHar
         finish_call(harness, call_worker, name)
     finish_call(harness, call_worker, "second", code=1)
     assert harness.get_run(run).state == RunState.FAILED
-    mended = {**TASKS, "second": call(args={"x": 7}, needs=["first"]), "other": call()}
-    assert not revise(harness, run, "rerun", mended)
+    revised = {**TASKS, "second": call(args={"x": 7}, needs=["first"]), "other": call()}
+    assert not revise(harness, run, "rerun", revised)
     assert harness.get_states(run)["other"] is TaskState.SUCCEEDED
     assert harness.last_dispatch("second").body["args"] == {"x": 7}
     finish_call(harness, call_worker, "second", output=8)
     assert harness.last_dispatch("third").body["args"] == {"x": 8}
     finish_call(harness, call_worker, "third")
-    assert not revise(harness, run, "rerun", {**mended, "first": call(args={"x": 0})})
+    assert not revise(harness, run, "rerun", {**revised, "first": call(args={"x": 0})})
     assert harness.get_states(run) == {
         "first": TaskState.DISPATCHED,
         "second": TaskState.WAITING,
@@ -209,14 +209,14 @@ def test_rescue_does_not_repeat_tasks_completed_by_earlier_run(
     harness.check_invariants()
 
 
-def mapped(*items: str, x: int = 1, **more: Any) -> dict[str, Any]:
+def make_map_workflow(*items: str, x: int = 1, **more: Any) -> dict[str, Any]:
     one = call(for_each=list(items), args={"x": x, "item": "{{ item }}"}, needs=["first"])
     return {"first": call(), "map": one, "behind": call(needs=[{"task": "map", "each": True}]), **more}
 
 
 def test_unstarted_map_uses_new_item_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, mapped("a", "b"), params=PARAMS)
-    assert not revise(harness, run, tasks=mapped("c", "d", "e"))
+    run = submit_run(harness, make_map_workflow("a", "b"), params=PARAMS)
+    assert not revise(harness, run, tasks=make_map_workflow("c", "d", "e"))
     finish_call(harness, call_worker, "first")
     for n, item in enumerate("cde"):
         assert harness.last_dispatch(f"map[{n}]").body["args"]["item"] == item
@@ -227,13 +227,13 @@ def test_unstarted_map_uses_new_item_list(harness: SchedulerHarness, call_worker
 
 
 def test_revised_map_is_rerun_with_new_spec_and_item_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, mapped("a", "b"), params=PARAMS)
+    run = submit_run(harness, make_map_workflow("a", "b"), params=PARAMS)
     finish_call(harness, call_worker, "first")
     finish_call(harness, call_worker, "map[0]")
     finish_call(harness, call_worker, "map[1]", code=1)
     finish_call(harness, call_worker, "behind[0]")
     assert harness.get_run(run).state == RunState.FAILED
-    assert not revise(harness, run, "rerun", mapped("c", "d", "e", x=2))
+    assert not revise(harness, run, "rerun", make_map_workflow("c", "d", "e", x=2))
     harness.advance(seconds=1)
     for n, item in enumerate("cde"):
         assert harness.last_dispatch(f"map[{n}]").body["args"] == {"x": 2, "item": item}
@@ -243,9 +243,9 @@ def test_revised_map_is_rerun_with_new_spec_and_item_list(harness: SchedulerHarn
     harness.check_invariants()
 
 
-@pytest.mark.parametrize("mended", [{"x": 2}, {"y": 5}])
+@pytest.mark.parametrize("revised", [{"x": 2}, {"y": 5}])
 def test_revised_sub_workflow_starts_over(
-    harness: SchedulerHarness, call_worker: FakeWorker, mended: dict[str, int]
+    harness: SchedulerHarness, call_worker: FakeWorker, revised: dict[str, int]
 ) -> None:
     def tasks(x: int = 1) -> dict[str, Any]:
         return {"inner": {"workflow": "part", "params": {"x": x}}}
@@ -258,10 +258,10 @@ def test_revised_sub_workflow_starts_over(
     finish_call(harness, call_worker, "work", code=1)
     harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.FAILED
-    top = {"workflows": part(mended.get("y", 1))}
-    assert not revise(harness, run, "rerun", tasks(mended.get("x", 1)), top)
+    top = {"workflows": part(revised.get("y", 1))}
+    assert not revise(harness, run, "rerun", tasks(revised.get("x", 1)), top)
     harness.advance(seconds=1)
-    assert harness.last_dispatch("work").body["args"] == {"x": 1, "y": 1, **mended}
+    assert harness.last_dispatch("work").body["args"] == {"x": 1, "y": 1, **revised}
     finish_call(harness, call_worker, "work")
     harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -283,7 +283,7 @@ def test_task_rerun_after_change_uses_new_spec(harness: SchedulerHarness, call_w
     harness.check_invariants()
 
 
-def end(harness: SchedulerHarness, call_worker: FakeWorker, *names: str) -> None:
+def succeed(harness: SchedulerHarness, call_worker: FakeWorker, *names: str) -> None:
     for name in names:
         finish_call(harness, call_worker, name, output=name)
 
@@ -303,7 +303,7 @@ def test_two_simultaneous_changes_are_applied_in_order(harness: SchedulerHarness
     harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
     harness.advance(seconds=1)
     harness.advance(seconds=1)
-    end(harness, call_worker, "first", "second", "third")
+    succeed(harness, call_worker, "first", "second", "third")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -321,7 +321,7 @@ def test_tasks_can_be_added_downstream_of_active_map(harness: SchedulerHarness, 
     assert not revise(harness, run, "add", more)
     harness.advance(seconds=1)
     harness.advance(seconds=1)
-    end(harness, call_worker, "get[1]", "after", "cut[0]", "cut[1]", "other[0]")
+    succeed(harness, call_worker, "get[1]", "after", "cut[0]", "cut[1]", "other[0]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -331,7 +331,7 @@ def test_chained_maps_continue_after_run_is_changed(harness: SchedulerHarness, c
     run = submit_run(harness, {**tasks, "last": call(needs=["cut"])}, params=PARAMS)
     harness.advance(seconds=1)
     assert not revise(harness, run, tasks={**tasks, "last": call(needs=["cut"], args={"y": 1})})
-    end(harness, call_worker, "get[0]", "get[1]", "cut[0]", "cut[1]")
+    succeed(harness, call_worker, "get[0]", "get[1]", "cut[0]", "cut[1]")
     assert harness.last_dispatch("last").body["args"] == {"y": 1}
     harness.check_invariants()
 
@@ -346,7 +346,7 @@ def test_map_items_can_be_changed_before_map_starts(harness: SchedulerHarness, c
 
 
 @pytest.mark.parametrize(
-    ("mended", "codes", "names", "counts"),
+    ("revised", "codes", "names", "counts"),
     [
         ({"for_each": [4, 5]}, {"m[0]": 0, "m[1]": 0}, ["m"], {"succeeded": 3}),
         ({"for_each": [4, 5]}, {"m[0]": 0, "m[1]": 1}, ["m", "m[1]"], {"succeeded": 1, "failed": 2}),
@@ -357,7 +357,7 @@ def test_replaced_items_are_not_shown_counted_or_found(
     harness: SchedulerHarness,
     call_worker: FakeWorker,
     *,
-    mended: dict[str, Any],
+    revised: dict[str, Any],
     codes: dict[str, int],
     names: list[str],
     counts: dict[str, int],
@@ -366,7 +366,7 @@ def test_replaced_items_are_not_shown_counted_or_found(
     harness.advance(seconds=1)
     for n in range(3):
         finish_call(harness, call_worker, f"m[{n}]", code=n % 2, output={"old": 1})
-    assert not revise(harness, run, "rerun", {"m": call(**mended)})
+    assert not revise(harness, run, "rerun", {"m": call(**revised)})
     harness.advance(seconds=1)
     for name, code in codes.items():
         finish_call(harness, call_worker, name, code=code)
@@ -375,7 +375,7 @@ def test_replaced_items_are_not_shown_counted_or_found(
     ):
         assert ([task.name for task in displayed.tasks], displayed.counts, displayed.omitted) == (names, counts, 0)
     assert harness.transact(lambda tx: tx.tasks.get_numbers_by_name(run, ["m[1]", "m[2]"])) == (
-        {"m[1]": 5} if mended else {}
+        {"m[1]": 5} if revised else {}
     )
     assert not harness.transact(lambda tx: tx.runs.search(RunFilter(outputs=(("old", "1"),))))[0]
     harness.check_invariants()
@@ -396,7 +396,7 @@ def test_map_can_become_plain_task_and_vice_versa(harness: SchedulerHarness, cal
     finish_call(harness, call_worker, "a", code=1)
     assert not revise(harness, run, "rerun", many)
     harness.advance(seconds=1)
-    end(harness, call_worker, "a[0]", "a[1]")
+    succeed(harness, call_worker, "a[0]", "a[1]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -406,7 +406,7 @@ def test_run_finishes_without_removed_finally_task(harness: SchedulerHarness, ca
     run = submit_run(harness, tasks, params=PARAMS, **{"finally": ["b", "c"]})
     assert not revise(harness, run, tasks={"a": call(), "b": call()}, top={"finally": ["b"]})
     assert harness.get_states(run)["b"] is TaskState.WAITING
-    end(harness, call_worker, "a", "b")
+    succeed(harness, call_worker, "a", "b")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -415,7 +415,7 @@ def test_added_finally_task_waits_for_other_tasks(harness: SchedulerHarness, cal
     run = submit_run(harness, {"a": call()}, params=PARAMS)
     assert not revise(harness, run, tasks={"a": call(), "last": call()}, top={"finally": ["last"]})
     assert harness.get_states(run)["last"] is TaskState.WAITING
-    end(harness, call_worker, "a", "last")
+    succeed(harness, call_worker, "a", "last")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -426,7 +426,7 @@ def test_active_map_fails_when_its_sub_workflow_is_removed(harness: SchedulerHar
     run = submit_run(harness, {"a": call(), "many": many}, params=PARAMS, **top)
     harness.advance(seconds=1)
     assert not revise(harness, run, tasks={"a": call()})
-    end(harness, call_worker, "a", "go")
+    succeed(harness, call_worker, "a", "go")
     assert "no longer has the sub-workflow step" in (harness.get_task(run, 3).message or "")
     assert harness.get_run(run).state == RunState.FAILED
     harness.check_invariants()
@@ -446,7 +446,7 @@ def test_added_cleanup_runs_after_its_task_is_cancelled(harness: SchedulerHarnes
 
 def test_task_waiting_for_rerun_uses_new_spec(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
-    end(harness, call_worker, "first", "second")
+    succeed(harness, call_worker, "first", "second")
     finish_call(harness, call_worker, "third", code=1)
     harness.transact(
         lambda tx: tx.write(
@@ -466,7 +466,7 @@ def test_rerun_of_finished_run_is_refused_if_nothing_would_run(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {"a": call(), "b": call()}, params=PARAMS)
-    end(harness, call_worker, "a", "b")
+    succeed(harness, call_worker, "a", "b")
     assert revise(harness, run, "rerun", {"a": call()}) == NOTHING_CHANGED
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
@@ -509,7 +509,7 @@ def test_rescued_task_stays_done_when_its_dependency_runs_again(
     for _ in range(3):
         harness.advance(seconds=1)
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["make"]
-    end(harness, call_worker, "make", "rest")
+    succeed(harness, call_worker, "make", "rest")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 

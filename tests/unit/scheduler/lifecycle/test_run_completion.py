@@ -68,7 +68,7 @@ def test_repaired_finally_task_can_be_retried(
 ) -> None:
     run = submit_run(harness, {"first": call(), "other": call(), "last": call()}, **{"finally": ["last"]})
     row = harness.get_task(run, 2)
-    sound = row.spec if column == "spec" else row.policy.text
+    valid_value = row.spec if column == "spec" else row.policy.text
 
     def write(value: str) -> None:
         harness.transact(
@@ -79,7 +79,7 @@ def test_repaired_finally_task_can_be_retried(
         if name == damaged_before:
             write("{")
         finish_call(harness, call_worker, name)
-    write(sound)
+    write(valid_value)
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
@@ -213,10 +213,10 @@ def test_failure_stops_run_according_to_on_failure(
     assert harness.get_run(run).state == RunState.FAILED
 
 
-@pytest.mark.parametrize("is_mended", [True, False])
+@pytest.mark.parametrize("is_recovered", [True, False])
 @pytest.mark.parametrize("slots", [1, 4])
 def test_failure_does_not_stop_run_until_its_handler_has_finished(
-    harness: SchedulerHarness, slots: int, is_mended: bool
+    harness: SchedulerHarness, slots: int, is_recovered: bool
 ) -> None:
     caller = FakeWorker("call-a", slots=slots)
     harness.add_workers(caller)
@@ -229,9 +229,9 @@ def test_failure_does_not_stop_run_until_its_handler_has_finished(
     run = submit_run(harness, tasks, on_failure="stop")
     finish_call(harness, caller, "a", code=1)
     harness.advance(seconds=1)
-    finish_call(harness, caller, "mend", code=0 if is_mended else 1)
+    finish_call(harness, caller, "mend", code=0 if is_recovered else 1)
     harness.advance(seconds=1)
-    if is_mended:
+    if is_recovered:
         finish_call(harness, caller, "other")
         finish_call(harness, caller, "then")
         assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -331,7 +331,7 @@ def test_task_waits_for_approval(harness: SchedulerHarness, call_worker: FakeWor
 
 
 @pytest.mark.parametrize(
-    ("task", "begun"),
+    ("task", "first_started"),
     [
         (call(for_each=[1]), "t[0]"),
         ({"switch": {"on": "run.owner", "cases": {"me": "mine"}}}, "then"),
@@ -339,7 +339,7 @@ def test_task_waits_for_approval(harness: SchedulerHarness, call_worker: FakeWor
     ],
 )
 def test_every_task_type_waits_once_for_delay_and_then_for_approval(
-    harness: SchedulerHarness, call_worker: FakeWorker, task: dict[str, Any], begun: str
+    harness: SchedulerHarness, call_worker: FakeWorker, task: dict[str, Any], first_started: str
 ) -> None:
     run = submit_run(harness, {"t": {**task, "delay": "5m", "approve": True}, "then": call(needs=["t"])})
     harness.advance(seconds=1)
@@ -355,8 +355,8 @@ def test_every_task_type_waits_once_for_delay_and_then_for_approval(
     )
     harness.advance(seconds=2)
     harness.deliver(call_worker.heartbeat())
-    assert harness.get_states(run)[begun] is TaskState.DISPATCHED
-    if begun == "t":
+    assert harness.get_states(run)[first_started] is TaskState.DISPATCHED
+    if first_started == "t":
         finish_call(harness, call_worker, "t", code=1)
         harness.advance(seconds=1)
         assert (harness.get_states(run)["t"], harness.get_task(run).attempt) == (TaskState.DISPATCHED, 2)
@@ -390,9 +390,12 @@ def test_approval_fields_use_defaults_after_timeout(harness: SchedulerHarness, c
 def test_approval_with_per_attempt_parameters_keeps_its_fields(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    make_request = {"approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"}, "when": "params.x == 1"}
+    approval_task = {
+        "approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"},
+        "when": "params.x == 1",
+    }
     run = submit_run(
-        harness, {"ask": {**make_request, "retry": {"count": 1, "change": {"exit:4": {"x": 2}}}}}, params={"x": 1}
+        harness, {"ask": {**approval_task, "retry": {"count": 1, "change": {"exit:4": {"x": 2}}}}}, params={"x": 1}
     )
     harness.advance(seconds=1)
     harness.advance(seconds=61)
@@ -414,9 +417,9 @@ def test_approval_with_per_attempt_parameters_keeps_its_fields(
     ],
 )
 def test_invalid_approval_is_rejected_with_reason(task: dict[str, Any], description: str) -> None:
-    with pytest.raises(InvalidWorkflowError) as reported:
+    with pytest.raises(InvalidWorkflowError) as error_info:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}})
-    assert description in str(reported.value)
+    assert description in str(error_info.value)
 
 
 @pytest.mark.parametrize(("default", "state"), [("approve", TaskState.DISPATCHED), ("reject", TaskState.FAILED)])

@@ -16,8 +16,8 @@ from warrener.db.rows.commands import NewRunCommand
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 
-READS = {"went": "{{ [run.state, run.failed, run.cancelled, run.aborted, tasks.a.state] }}"}
-WELL, BADLY = ["succeeded", 0, 0, False, "succeeded"], ["failed", 1, 0, False, "failed"]
+RESULT_ARGS = {"went": "{{ [run.state, run.failed, run.cancelled, run.aborted, tasks.a.state] }}"}
+SUCCEEDED_RESULT, FAILED_RESULT = ["succeeded", 0, 0, False, "succeeded"], ["failed", 1, 0, False, "failed"]
 LAST: dict[str, Any] = {"finally": ["last"]}
 
 
@@ -55,9 +55,9 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
 def test_finally_task_reads_updated_result_after_retry(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, maximum: int
 ) -> None:
-    run = submit_run(harness, {"a": call(), "last": call(args=READS)}, **LAST)
+    run = submit_run(harness, {"a": call(), "last": call(args=RESULT_ARGS)}, **LAST)
     finish_call(harness, call_worker, "a", code=3)
-    assert finish_and_get_args(harness, call_worker) == BADLY
+    assert finish_and_get_args(harness, call_worker) == FAILED_RESULT
     with force_chunking(monkeypatch, maximum):
         send_command(harness, run, "rerun")
         if not maximum:
@@ -65,25 +65,25 @@ def test_finally_task_reads_updated_result_after_retry(
         for _ in range(5):
             harness.advance(seconds=1)
     finish_call(harness, call_worker, "a")
-    assert finish_and_get_args(harness, call_worker) == WELL
+    assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
     harness.check_invariants()
 
 
 def test_finally_task_reads_current_states_after_single_task_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = submit_run(harness, {"a": call(), "last": call(args=READS, sets_result=True)}, **LAST)
+    run = submit_run(harness, {"a": call(), "last": call(args=RESULT_ARGS, sets_result=True)}, **LAST)
     finish_call(harness, call_worker, "a", code=3)
     finish_call(harness, call_worker, "last", code=1)
     send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True)
     finish_call(harness, call_worker, "a")
-    assert finish_and_get_args(harness, call_worker) == WELL
+    assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
     send_command(harness, run, "rerun", tasks=["last"])
-    assert finish_and_get_args(harness, call_worker) == WELL
+    assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
 
 
 def test_finally_task_sees_that_run_was_cancelled(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, {"a": call(delay="1h"), "last": call(args=READS)}, **LAST)
+    run = submit_run(harness, {"a": call(delay="1h"), "last": call(args=RESULT_ARGS)}, **LAST)
     send_command(harness, run, "cancel")
     assert finish_and_get_args(harness, call_worker) == ["cancelled", 0, 1, False, "cancelled"]
 
@@ -92,7 +92,7 @@ def test_finally_task_sees_that_run_was_cancelled(harness: SchedulerHarness, cal
 def test_abort_persists_when_finally_task_is_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
 ) -> None:
-    tasks = {"a": call(abort_on={"exit": 3, "as": outcome}), "b": call(delay="1h"), "last": call(args=READS)}
+    tasks = {"a": call(abort_on={"exit": 3, "as": outcome}), "b": call(delay="1h"), "last": call(args=RESULT_ARGS)}
     run = submit_run(harness, tasks, **LAST)
     finish_call(harness, call_worker, "a", code=3)
     harness.advance(seconds=1)
@@ -103,13 +103,15 @@ def test_abort_persists_when_finally_task_is_rerun(
 
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
-@pytest.mark.parametrize("closes", [True, False], ids=["finally", "cleanup"])
+@pytest.mark.parametrize("uses_finally", [True, False], ids=["finally", "cleanup"])
 def test_abort_persists_when_run_is_changed(
-    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, closes: bool
+    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, uses_finally: bool
 ) -> None:
     tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(delay="1h")}
     run = submit_run(
-        harness, {**tasks, "last": call() if closes else call(cleanup={"of": "a"})}, **(LAST if closes else {})
+        harness,
+        {**tasks, "last": call() if uses_finally else call(cleanup={"of": "a"})},
+        **(LAST if uses_finally else {}),
     )
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
@@ -122,7 +124,11 @@ def test_abort_persists_when_run_is_changed(
 def test_abort_persists_when_tasks_are_generated_in_same_tick(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
 ) -> None:
-    tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(generates_tasks=True), "last": call(args=READS)}
+    tasks = {
+        "a": call(abort_on={"exit": 0, "as": outcome}),
+        "b": call(generates_tasks=True),
+        "last": call(args=RESULT_ARGS),
+    }
     run = submit_run(harness, tasks, **LAST)
     more = {"tasks": {"c": call(delay="1h")}}
     harness.deliver(
@@ -139,7 +145,7 @@ def test_abort_persists_after_added_tasks_finish(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, sets_result: bool
 ) -> None:
     tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "tidy": call(cleanup={"of": "a"})}
-    tasks["last"] = call(args=READS, sets_result=sets_result)
+    tasks["last"] = call(args=RESULT_ARGS, sets_result=sets_result)
     run = submit_run(harness, tasks, **LAST)
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
@@ -154,7 +160,7 @@ def test_abort_persists_after_added_tasks_finish(
 
 def test_abort_is_cleared_when_ordinary_task_is_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(
-        harness, {"b": call(abort_on={"exit": 0}), "a": call(delay="2s"), "last": call(args=READS)}, **LAST
+        harness, {"b": call(abort_on={"exit": 0}), "a": call(delay="2s"), "last": call(args=RESULT_ARGS)}, **LAST
     )
     finish_call(harness, call_worker, "b")
     harness.advance(seconds=1)
@@ -162,9 +168,9 @@ def test_abort_is_cleared_when_ordinary_task_is_rerun(harness: SchedulerHarness,
     send_command(harness, run, "rerun", tasks=["a"])
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "a")
-    assert finish_and_get_args(harness, call_worker) == WELL
+    assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
     send_command(harness, run, "rerun", tasks=["last"])
-    assert finish_and_get_args(harness, call_worker) == WELL
+    assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
 
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
@@ -173,7 +179,7 @@ def test_abort_persists_regardless_of_how_its_task_finishes(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, more: dict[str, Any]
 ) -> None:
     run = submit_run(
-        harness, {"a": call(abort_on={"exit": 0, "as": outcome}, **more), "last": call(args=READS)}, **LAST
+        harness, {"a": call(abort_on={"exit": 0, "as": outcome}, **more), "last": call(args=RESULT_ARGS)}, **LAST
     )
     harness.advance(seconds=1)
     harness.deliver(call_worker.report(harness.last_dispatch("a"), output="no tasks"))
@@ -209,12 +215,12 @@ def test_abort_by_finally_task_persists_until_that_task_is_rerun(
 
 
 def test_task_can_abort_again_after_its_abort_was_cleared(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, {"a": call(abort_on={"exit": 0}), "last": call(args=READS)}, **LAST)
-    for again in ("a", "last"):
+    run = submit_run(harness, {"a": call(abort_on={"exit": 0}), "last": call(args=RESULT_ARGS)}, **LAST)
+    for task_name in ("a", "last"):
         finish_call(harness, call_worker, "a")
         harness.advance(seconds=1)
         finish_call(harness, call_worker, "last")
-        send_command(harness, run, "rerun", tasks=[again])
+        send_command(harness, run, "rerun", tasks=[task_name])
     assert finish_and_get_args(harness, call_worker) == ["failed", 0, 0, True, "succeeded"]
     assert harness.get_run(run).state == RunState.FAILED
 
@@ -222,13 +228,13 @@ def test_task_can_abort_again_after_its_abort_was_cleared(harness: SchedulerHarn
 def test_failure_of_finally_task_is_excluded_from_result_it_reads(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    tasks = {"a": call(), "tidy": call(), "last": call(args=READS, needs=[{"task": "tidy", "on": "done"}])}
+    tasks = {"a": call(), "tidy": call(), "last": call(args=RESULT_ARGS, needs=[{"task": "tidy", "on": "done"}])}
     run = submit_run(harness, tasks, **{"finally": ["tidy", "last"]})
     finish_call(harness, call_worker, "a")
     finish_call(harness, call_worker, "tidy", code=1)
-    assert finish_and_get_args(harness, call_worker) == WELL
+    assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
     send_command(harness, run, "rerun", tasks=["last"])
-    assert finish_and_get_args(harness, call_worker) == WELL
+    assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
 
 
 @pytest.mark.parametrize("code", [0, 3])
@@ -256,12 +262,12 @@ def test_finally_map_changed_while_active_can_still_read_run_result(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     each = {"over": [1, 2], "max_parallel": 1}
-    run = submit_run(harness, {"a": call(), "last": call(for_each=each, args=READS)}, **LAST)
+    run = submit_run(harness, {"a": call(), "last": call(for_each=each, args=RESULT_ARGS)}, **LAST)
     finish_call(harness, call_worker, "a", code=3)
     harness.advance(seconds=1)
     tasks = {"a": call(), "last": call(for_each=each, args={"went": "{{ run.state }}"})}
     change(harness, run, tasks)
-    assert finish_and_get_args(harness, call_worker, "last[0]") == BADLY
+    assert finish_and_get_args(harness, call_worker, "last[0]") == FAILED_RESULT
     assert finish_and_get_args(harness, call_worker, "last[1]") == "failed"
 
 

@@ -38,8 +38,8 @@ def test_corrupt_throttled_task_does_not_block_others(harness: SchedulerHarness,
     run = submit(harness, {f"t{n}": call() for n in range(3)}, max_parallel=1)
     (first,) = list_dispatched(harness, run)
     held = next(name for name in harness.get_states(run) if name != first)
-    spoil = "UPDATE tasks SET policy = '[' WHERE name = ?"
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(spoil, (held,)))
+    corrupt_sql = "UPDATE tasks SET policy = '[' WHERE name = ?"
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(corrupt_sql, (held,)))
     harness.deliver(call_worker.report(harness.last_dispatch(first)))
     harness.advance(seconds=1)
     harness.deliver(call_worker.report(harness.last_dispatch(*list_dispatched(harness, run))))
@@ -88,10 +88,10 @@ def test_sub_workflow_tasks_are_throttled_like_other_tasks(
     harness.advance(seconds=1)
     ended = set[TaskRef]()
     while harness.get_run(run).state == RunState.RUNNING:
-        works = [
+        active_tasks = [
             name for name, state in harness.get_states(run).items() if state is TaskState.DEFERRED and name != "each"
         ]
-        assert len(works) == min(2, 6 - len(ended))
+        assert len(active_tasks) == min(2, 6 - len(ended))
         dispatch = next(dispatch for dispatch in harness.dispatches if dispatch.ref not in ended)
         harness.deliver(call_worker.report(dispatch))
         ended.add(dispatch.ref)

@@ -35,27 +35,27 @@ class Sites:
         )
         harness.add_workers(*self.north, *self.south)
 
-    def begin(self, tasks: dict[str, Any], *done: str, description: str = "fail", **top: Any) -> RunId:
-        run = submit_run(self.harness, tasks, defaults={"on_site_lost": description}, **top)
+    def start_run(self, tasks: dict[str, Any], *done: str, on_site_lost: str = "fail", **top: Any) -> RunId:
+        run = submit_run(self.harness, tasks, defaults={"on_site_lost": on_site_lost}, **top)
         self.harness.advance(seconds=1)
-        self.do(self.north, *done)
+        self.complete_tasks(self.north, *done)
         return run
 
-    def do(self, two_workers: list[FakeWorker], *names: str) -> None:
+    def complete_tasks(self, workers: list[FakeWorker], *names: str) -> None:
         for name in names:
             dispatch = self.harness.last_dispatch(name)
-            worker = next(worker for worker in two_workers if worker.kind is dispatch.task_kind)
+            worker = next(worker for worker in workers if worker.kind is dispatch.task_kind)
             self.harness.deliver(
                 worker.report(dispatch if worker.kind is TaskKind.CALL else self.harness.grant(worker, dispatch))
             )
 
-    def heartbeat_only(self, two_workers: list[FakeWorker], seconds: int = LONG_S, **more: Any) -> None:
+    def heartbeat_only(self, workers: list[FakeWorker], seconds: int = LONG_S, **more: Any) -> None:
         for _ in range(seconds // 5):
             self.harness.now += timedelta(seconds=5)
-            self.harness.deliver(*(worker.heartbeat(**more) for worker in two_workers))
+            self.harness.deliver(*(worker.heartbeat(**more) for worker in workers))
         self.harness.check_invariants()
 
-    def want(self, run: RunId, what: CommandAction) -> None:
+    def send_command(self, run: RunId, what: CommandAction) -> None:
         self.harness.transact(
             lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, self.harness.now)])))
         )
@@ -66,32 +66,36 @@ def sites(harness: SchedulerHarness) -> Sites:
     return Sites(harness)
 
 
-@pytest.mark.parametrize(("description", "state"), [("wait", TaskState.READY), ("fail", TaskState.FAILED)])
+@pytest.mark.parametrize(("on_site_lost", "state"), [("wait", TaskState.READY), ("fail", TaskState.FAILED)])
 def test_task_at_lost_site_waits_or_fails_as_configured(
-    harness: SchedulerHarness, sites: Sites, description: str, state: TaskState
+    harness: SchedulerHarness, sites: Sites, on_site_lost: str, state: TaskState
 ) -> None:
-    run = sites.begin(PAIR, "a", description=description)
+    run = sites.start_run(PAIR, "a", on_site_lost=on_site_lost)
     sites.heartbeat_only(sites.south)
     row = harness.get_task(run, 1)
     assert (row.state, harness.get_run(run).site) == (state, "north")
-    assert (row.cause == FailureCause.LOST and "site north, which has" in str(row.message)) == (description == "fail")
+    assert (row.cause == FailureCause.LOST and "site north, which has" in str(row.message)) == (on_site_lost == "fail")
 
 
-@pytest.mark.parametrize("doubt", ["restart", "broker", "one worker", "pause", "just ready"])
-def test_site_lost_timer_restarts_after_interruption(harness: SchedulerHarness, sites: Sites, doubt: str) -> None:
-    run = sites.begin({"a": job(), "b": job(needs=["a"], delay="55s" if doubt == "just ready" else "0s")}, "a")
+@pytest.mark.parametrize("interruption", ["restart", "broker", "one worker", "pause", "just ready"])
+def test_site_lost_timer_restarts_after_interruption(
+    harness: SchedulerHarness, sites: Sites, interruption: str
+) -> None:
+    run = sites.start_run(
+        {"a": job(), "b": job(needs=["a"], delay="55s" if interruption == "just ready" else "0s")}, "a"
+    )
     sites.heartbeat_only(sites.south, 20)
-    if doubt == "restart":
+    if interruption == "restart":
         harness.crash()
-    elif doubt == "broker":
+    elif interruption == "broker":
         # No messages arrive, not even the scheduler's own, so this looks like a broker outage.
         harness.advance(seconds=LONG_S)
-    elif doubt == "one worker":
+    elif interruption == "one worker":
         sites.heartbeat_only(sites.north[1:], state="draining")
-    elif doubt == "pause":
-        sites.want(run, "pause")
+    elif interruption == "pause":
+        sites.send_command(run, "pause")
         sites.heartbeat_only(sites.south)
-        sites.want(run, "resume")
+        sites.send_command(run, "resume")
     else:
         sites.heartbeat_only(sites.south, 35)
     sites.heartbeat_only(sites.south, AFTER_S - 5)
@@ -101,7 +105,7 @@ def test_site_lost_timer_restarts_after_interruption(harness: SchedulerHarness, 
 
 
 def test_job_that_outlives_its_worker_does_not_fail_with_its_site(harness: SchedulerHarness, sites: Sites) -> None:
-    run = sites.begin({**PAIR, "long": job()}, "a")
+    run = sites.start_run({**PAIR, "long": job()}, "a")
     harness.deliver(sites.north[0].heartbeat(detached_jobs=True))
     harness.grant(sites.north[0], harness.last_dispatch("long"))
     sites.heartbeat_only(sites.south)
@@ -110,14 +114,14 @@ def test_job_that_outlives_its_worker_does_not_fail_with_its_site(harness: Sched
 
 
 def test_map_items_at_lost_site_fail_without_separate_timeouts(harness: SchedulerHarness, sites: Sites) -> None:
-    run = sites.begin({"m": job(for_each={"over": [1, 2, 3, 4], "max_parallel": 1})}, "m[0]", description="fail")
+    run = sites.start_run({"m": job(for_each={"over": [1, 2, 3, 4], "max_parallel": 1})}, "m[0]", on_site_lost="fail")
     sites.heartbeat_only(sites.south)
     assert harness.get_run(run).state == RunState.FAILED
 
 
 def test_cancelled_run_finishes_even_if_site_of_its_cleanup_is_lost(harness: SchedulerHarness, sites: Sites) -> None:
-    run = sites.begin({**PAIR, "tidy": job(cleanup={"of": "a"})}, "a")
-    sites.want(run, "cancel")
+    run = sites.start_run({**PAIR, "tidy": job(cleanup={"of": "a"})}, "a")
+    sites.send_command(run, "cancel")
     sites.heartbeat_only(sites.south, 2 * LONG_S)
     assert harness.get_states(run)["tidy"] is TaskState.FAILED
     assert harness.get_run(run).finished_at is not None
@@ -128,9 +132,9 @@ def test_poll_checks_few_runs_and_waiting_runs_do_not_block_others(
 ) -> None:
     monkeypatch.setattr("warrener_services.scheduler.lifecycle.sites.RUNS_PER_POLL", 1)
     runs, failed = [], set()
-    for description in ("wait", "fail", "fail"):
-        runs.append(harness.submit({"a": job(), "b": job(needs=["a"], on_site_lost=description)}))
-        sites.do(sites.north, "a")
+    for on_site_lost in ("wait", "fail", "fail"):
+        runs.append(harness.submit({"a": job(), "b": job(needs=["a"], on_site_lost=on_site_lost)}))
+        sites.complete_tasks(sites.north, "a")
     for _ in range(LONG_S // 5):
         sites.heartbeat_only(sites.south, 5)
         failed.add(sum(harness.get_run(run).failed for run in runs))
@@ -141,7 +145,7 @@ def test_cross_site_job_fails_undispatched_when_site_of_its_run_is_lost(
     harness: SchedulerHarness, sites: Sites
 ) -> None:
     cross_site_job = {"needs": ["a"], "site": "south", "delay": "20s", "job": {"argv": ["x"], "inputs": ["x"]}}
-    run = sites.begin({"a": job(), "b": cross_site_job}, "a")
+    run = sites.start_run({"a": job(), "b": cross_site_job}, "a")
     sites.heartbeat_only(sites.south, 2 * LONG_S)
     assert harness.get_states(run)["b"] is TaskState.FAILED
     assert "b" not in [dispatch.task_name for dispatch in harness.dispatches]

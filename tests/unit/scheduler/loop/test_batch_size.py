@@ -15,52 +15,52 @@ def delivery(name: str, priority: int = 4, size_bytes: int = 2) -> Delivery:
 
 
 def test_batch_grows_after_short_rounds_and_shrinks_after_long_one() -> None:
-    pace = BatchSizer()
+    sizer = BatchSizer()
     limits = []
     for _ in range(8):
-        limits.append(pace.get_submission_limit(0.0))
-        pace.adapt(submissions=limits[-1], seconds=0.001)
+        limits.append(sizer.get_submission_limit(0.0))
+        sizer.adapt(submissions=limits[-1], seconds=0.001)
     assert limits == [1, 2, 4, 8, 16, 32, 64, 64]
-    pace.adapt(submissions=3, seconds=0.5)
-    assert pace.get_submission_limit(0.0) == 32
+    sizer.adapt(submissions=3, seconds=0.5)
+    assert sizer.get_submission_limit(0.0) == 32
     # The round was short but did not fill its batch, so the limit does not grow.
-    pace.adapt(submissions=3, seconds=0.001)
-    assert pace.get_submission_limit(0.0) == 32
+    sizer.adapt(submissions=3, seconds=0.001)
+    assert sizer.get_submission_limit(0.0) == 32
 
 
 def test_batches_stay_small_for_a_while_after_urgent_submission() -> None:
-    pace = BatchSizer()
+    sizer = BatchSizer()
     for _ in range(4):
-        pace.adapt(submissions=pace.get_submission_limit(0.0), seconds=0.001)
-    pace.record_batch([delivery("a"), delivery("b")], 10.0)
-    assert (pace.get_message_limit(10.0), pace.get_submission_limit(10.0)) == (MAX_ROUND_MESSAGES, 16)
-    pace.record_batch([delivery("a"), delivery("b", priority=9)], 10.0)
-    assert (pace.get_message_limit(10.1), pace.get_submission_limit(10.1)) == (1, 1)
-    assert (pace.get_message_limit(11.0), pace.get_submission_limit(11.0)) == (MAX_ROUND_MESSAGES, 16)
+        sizer.adapt(submissions=sizer.get_submission_limit(0.0), seconds=0.001)
+    sizer.record_batch([delivery("a"), delivery("b")], 10.0)
+    assert (sizer.get_message_limit(10.0), sizer.get_submission_limit(10.0)) == (MAX_ROUND_MESSAGES, 16)
+    sizer.record_batch([delivery("a"), delivery("b", priority=9)], 10.0)
+    assert (sizer.get_message_limit(10.1), sizer.get_submission_limit(10.1)) == (1, 1)
+    assert (sizer.get_message_limit(11.0), sizer.get_submission_limit(11.0)) == (MAX_ROUND_MESSAGES, 16)
 
 
 async def test_small_submissions_are_batched_even_while_rounds_are_long() -> None:
-    pace = BatchSizer()
-    pace.adapt(submissions=1, seconds=0.5)
-    inlet = await filled([delivery(f"small {n}", size_bytes=200) for n in range(200)])
-    assert len(inlet.take_batch(pace.get_submission_limit(0.0), pace.get_extra_bytes(0.0))) > 100
-    inlet = await filled([delivery(f"large {n}", size_bytes=50_000) for n in range(200)])
-    assert len(inlet.take_batch(pace.get_submission_limit(0.0), pace.get_extra_bytes(0.0))) == 1
-    pace.record_batch([delivery("a", priority=9)], 10.0)
-    assert len(inlet.take_batch(pace.get_submission_limit(10.1), pace.get_extra_bytes(10.1))) == 1
+    sizer = BatchSizer()
+    sizer.adapt(submissions=1, seconds=0.5)
+    buffer = await make_filled_buffer([delivery(f"small {n}", size_bytes=200) for n in range(200)])
+    assert len(buffer.take_batch(sizer.get_submission_limit(0.0), sizer.get_extra_bytes(0.0))) > 100
+    buffer = await make_filled_buffer([delivery(f"large {n}", size_bytes=50_000) for n in range(200)])
+    assert len(buffer.take_batch(sizer.get_submission_limit(0.0), sizer.get_extra_bytes(0.0))) == 1
+    sizer.record_batch([delivery("a", priority=9)], 10.0)
+    assert len(buffer.take_batch(sizer.get_submission_limit(10.1), sizer.get_extra_bytes(10.1))) == 1
 
 
 def test_round_overlaps_another_only_with_at_least_as_many_messages() -> None:
-    pace = BatchSizer()
-    assert [pace.can_overlap(waiting, 3, 10.0) for waiting in range(5)] == [False, False, False, True, True]
-    assert pace.can_overlap(1, 0, 10.0)
+    sizer = BatchSizer()
+    assert [sizer.can_overlap(waiting, 3, 10.0) for waiting in range(5)] == [False, False, False, True, True]
+    assert sizer.can_overlap(1, 0, 10.0)
 
 
 def test_overlapping_round_is_reserved_while_urgent_submissions_arrive() -> None:
-    pace = BatchSizer()
-    pace.record_batch([delivery("a", priority=9)], 10.0)
-    assert not pace.can_overlap(100, 1, 10.1)
-    assert pace.can_overlap(100, 1, 11.0)
+    sizer = BatchSizer()
+    sizer.record_batch([delivery("a", priority=9)], 10.0)
+    assert not sizer.can_overlap(100, 1, 10.1)
+    assert sizer.can_overlap(100, 1, 11.0)
 
 
 class PreloadedSubscription:
@@ -79,27 +79,27 @@ class PreloadedSubscription:
         self.settled.extend(deliveries)
 
 
-async def filled(deliveries: Sequence[Delivery]) -> InputBuffer:
-    return await filled_by(PreloadedSubscription(deliveries))
+async def make_filled_buffer(deliveries: Sequence[Delivery]) -> InputBuffer:
+    return await make_buffer_from_subscription(PreloadedSubscription(deliveries))
 
 
-async def filled_by(given: Any) -> InputBuffer:
+async def make_buffer_from_subscription(subscription: Any) -> InputBuffer:
     updates = asyncio.Event()
-    inlet = InputBuffer(given, updates)
-    taking = asyncio.create_task(inlet.run())
+    buffer = InputBuffer(subscription, updates)
+    buffer_task = asyncio.create_task(buffer.run())
     await updates.wait()
-    taking.cancel()
-    return inlet
+    buffer_task.cancel()
+    return buffer
 
 
 async def test_buffer_orders_by_priority_then_by_arrival() -> None:
-    given: Any = PreloadedSubscription(
+    subscription: Any = PreloadedSubscription(
         [delivery("a"), delivery("b"), delivery("c", 9), delivery("d", 0), delivery("e", 9)]
     )
-    inlet = await filled_by(given)
-    assert inlet.is_urgent
-    first, rest = inlet.take_batch(3), inlet.take_batch(10)
+    buffer = await make_buffer_from_subscription(subscription)
+    assert buffer.is_urgent
+    first, rest = buffer.take_batch(3), buffer.take_batch(10)
     assert [one.message_id for one in (*first, *rest)] == ["c", "e", "a", "b", "d"]
-    assert not inlet
-    await inlet.ack(first)
-    assert given.settled == first
+    assert not buffer
+    await buffer.ack(first)
+    assert subscription.settled == first

@@ -16,19 +16,19 @@ from warrener_services.scheduler.state.runs import ChunkedExpansion, ExpansionCh
 
 
 @asynccontextmanager
-async def dying(_: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
+async def abort_planning(_: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
     raise PlanningAbortedError("it was killed")
     yield
 
 
 async def test_alert_for_dead_planning_process_does_not_blame_database(harness: SchedulerHarness) -> None:
-    run, growths = RunId("d1zpmjh0g7qbnmez"), harness.engine.state.runs.expansions
-    growths[run] = ChunkedExpansion()
-    large_runs = LargeRunPlanner(harness.engine, dying, SystemClock(), lambda: None)
+    run, expansions = RunId("d1zpmjh0g7qbnmez"), harness.engine.state.runs.expansions
+    expansions[run] = ChunkedExpansion()
+    large_runs = LargeRunPlanner(harness.engine, abort_planning, SystemClock(), lambda: None)
     large_runs.request(run)
-    thinking = asyncio.create_task(large_runs.run())
-    await wait_until(lambda: run not in growths)
-    thinking.cancel()
+    planner_task = asyncio.create_task(large_runs.run())
+    await wait_until(lambda: run not in expansions)
+    planner_task.cancel()
     harness.advance(seconds=1)
     [alert] = harness.alerts
     assert (alert.kind, alert.subject) == ("row-quarantined", run)

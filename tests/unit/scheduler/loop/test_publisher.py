@@ -22,19 +22,19 @@ class BlockedBroker(MemoryBroker):
 
     def __init__(self) -> None:
         super().__init__()
-        self.over = asyncio.Event()
+        self.unblocked = asyncio.Event()
 
     async def publish(self, message: Message) -> None:
-        if not self.over.is_set():
+        if not self.unblocked.is_set():
             await asyncio.sleep(0)
             raise BrokerBlockedError("the broker is blocked: memory alarm")
         await super().publish(message)
 
     def get_error(self) -> str:
-        return "" if self.over.is_set() else "the broker is blocked: memory alarm"
+        return "" if self.unblocked.is_set() else "the broker is blocked: memory alarm"
 
 
-def order(size_bytes: int = 1) -> Message:
+def make_dispatch_message(size_bytes: int = 1) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", b"x" * size_bytes, f"m{next(_numbers)}")
 
 
@@ -42,41 +42,41 @@ async def test_tick_loop_waits_on_full_backlog_until_broker_recovers() -> None:
     broker = BlockedBroker()
     await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
-        emitter = OutboxPublisher(broker, tasks)
-        emitter.publish([order() for _ in range(MAX_UNSENT - 1)], [])
-        await emitter.wait_for_capacity(asyncio.Event())
-        emitter.publish([order()], [])
-        waiting = asyncio.create_task(emitter.wait_for_capacity(asyncio.Event()))
+        publisher = OutboxPublisher(broker, tasks)
+        publisher.publish([make_dispatch_message() for _ in range(MAX_UNSENT - 1)], [])
+        await publisher.wait_for_capacity(asyncio.Event())
+        publisher.publish([make_dispatch_message()], [])
+        waiting = asyncio.create_task(publisher.wait_for_capacity(asyncio.Event()))
         await asyncio.wait([waiting], timeout=0.05)
         assert not waiting.done()
-        broker.over.set()
+        broker.unblocked.set()
         async with asyncio.timeout(20):
             await waiting
-            await emitter.wait_until_idle(asyncio.Event())
-    assert len(emitter.take_confirmed(force=True)) == MAX_UNSENT
+            await publisher.wait_until_idle(asyncio.Event())
+    assert len(publisher.take_confirmed(force=True)) == MAX_UNSENT
 
 
 async def test_backlog_of_large_messages_is_limited_by_bytes() -> None:
     broker = BlockedBroker()
     await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
-        emitter = OutboxPublisher(broker, tasks)
-        large = [order(1024 * 1024) for _ in range(MAX_UNSENT_BYTES // 1024 // 1024)]
-        emitter.publish(large, [])
-        waiting = asyncio.create_task(emitter.wait_for_capacity(asyncio.Event()))
+        publisher = OutboxPublisher(broker, tasks)
+        large = [make_dispatch_message(1024 * 1024) for _ in range(MAX_UNSENT_BYTES // 1024 // 1024)]
+        publisher.publish(large, [])
+        waiting = asyncio.create_task(publisher.wait_for_capacity(asyncio.Event()))
         await asyncio.wait([waiting], timeout=0.05)
         assert not waiting.done()
-        broker.over.set()
+        broker.unblocked.set()
         async with asyncio.timeout(20):
             await waiting
 
 
 async def test_dropped_best_effort_messages_free_capacity() -> None:
     async with asyncio.TaskGroup() as tasks:
-        emitter = OutboxPublisher(BlockedBroker(), tasks)
-        emitter.publish([], [order() for _ in range(MAX_UNSENT)])
+        publisher = OutboxPublisher(BlockedBroker(), tasks)
+        publisher.publish([], [make_dispatch_message() for _ in range(MAX_UNSENT)])
         async with asyncio.timeout(20):
-            await emitter.wait_until_idle(asyncio.Event())
+            await publisher.wait_until_idle(asyncio.Event())
 
 
 async def test_long_wait_logs_its_reason(monkeypatch) -> None:
@@ -86,12 +86,12 @@ async def test_long_wait_logs_its_reason(monkeypatch) -> None:
     await broker.declare([get_dispatch_queue("job")])
     with capture_logs() as logs:
         async with asyncio.TaskGroup() as tasks:
-            emitter = OutboxPublisher(broker, tasks)
-            emitter.publish([order() for _ in range(MAX_UNSENT)], [])
-            waiting = asyncio.create_task(emitter.wait_for_capacity(asyncio.Event()))
+            publisher = OutboxPublisher(broker, tasks)
+            publisher.publish([make_dispatch_message() for _ in range(MAX_UNSENT)], [])
+            waiting = asyncio.create_task(publisher.wait_for_capacity(asyncio.Event()))
             while not logs:
                 await asyncio.sleep(0)
-            broker.over.set()
+            broker.unblocked.set()
             async with asyncio.timeout(20):
                 await waiting
     assert logs[0]["reason"] == "the broker is blocked: memory alarm"
@@ -105,10 +105,12 @@ async def test_shutdown_does_not_wait_for_broker(monkeypatch) -> None:
     broker, until = BlockedBroker(), asyncio.Event()
     await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
-        emitter = OutboxPublisher(broker, tasks)
-        emitter.publish([order() for _ in range(MAX_UNSENT)], [])
-        waiting = [asyncio.create_task(wait(until)) for wait in (emitter.wait_for_capacity, emitter.wait_until_idle)]
+        publisher = OutboxPublisher(broker, tasks)
+        publisher.publish([make_dispatch_message() for _ in range(MAX_UNSENT)], [])
+        waiting = [
+            asyncio.create_task(wait(until)) for wait in (publisher.wait_for_capacity, publisher.wait_until_idle)
+        ]
         until.set()
         async with asyncio.timeout(20):
             await asyncio.gather(*waiting)
-        broker.over.set()
+        broker.unblocked.set()

@@ -17,19 +17,21 @@ from warrener.maintenance.archive import ArchiveWriter
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy
 
 
-@pytest.mark.parametrize(("stored", "shard", "stays"), [("30d", 0, False), ("30d", 3, True), ("10s", 0, True)])
-async def test_unused_definition_is_deleted_by_leader_of_first_shard(stored: str, shard: int, stays: bool) -> None:
-    keeping = RetentionPolicy(run_retention={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[stored])
+@pytest.mark.parametrize(("stored", "shard", "is_retained"), [("30d", 0, False), ("30d", 3, True), ("10s", 0, True)])
+async def test_unused_definition_is_deleted_by_leader_of_first_shard(
+    stored: str, shard: int, is_retained: bool
+) -> None:
+    policy = RetentionPolicy(run_retention={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[stored])
     with memory_store() as store:
         await store.migrate(shards=4)
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
-        await RetentionCleaner(store, SystemClock(), lambda _: keeping).purge({shard: 0})
-        assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is stays
+        await RetentionCleaner(store, SystemClock(), lambda _: policy).purge({shard: 0})
+        assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is is_retained
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "stays"),
+    ("name", "value", "is_retained"),
     [
         ("run_retention", "forever", True),
         ("old_runs", "of a newer version", True),
@@ -37,9 +39,9 @@ async def test_unused_definition_is_deleted_by_leader_of_first_shard(stored: str
     ],
 )
 async def test_retention_uses_database_configuration_before_gossip_delivers_it(
-    tmp_path: Path, name: str, value: str, stays: bool
+    tmp_path: Path, name: str, value: str, is_retained: bool
 ) -> None:
-    keeping = partial(
+    policy = partial(
         RetentionPolicy.from_settings, Settings(run_retention=timedelta(days=30)), ArchiveWriter(tmp_path, "one")
     )
     with memory_store() as store:
@@ -47,8 +49,8 @@ async def test_retention_uses_database_configuration_before_gossip_delivers_it(
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
         await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
-        await RetentionCleaner(store, SystemClock(), keeping).purge({0: 0})
-        assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is stays
+        await RetentionCleaner(store, SystemClock(), policy).purge({0: 0})
+        assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is is_retained
 
 
 async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,9 +61,9 @@ async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeyp
         return steps.pop(0)
 
     monkeypatch.setattr(RetentionCleaner, "_purge_batch", step)
-    keeping = partial(
+    policy = partial(
         RetentionPolicy.from_settings, Settings(run_retention=timedelta(hours=1)), ArchiveWriter(tmp_path, "one")
     )
     with memory_store() as store:
         await store.migrate(shards=4)
-        assert await RetentionCleaner(store, SystemClock(), keeping).purge({0: 0}) == 500
+        assert await RetentionCleaner(store, SystemClock(), policy).purge({0: 0}) == 500

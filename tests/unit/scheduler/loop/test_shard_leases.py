@@ -106,7 +106,7 @@ async def test_frozen_scheduler_is_fenced_and_rejoins(schedulers: Schedulers) ->
     schedulers.start("a", "b", "c")
     await schedulers.rounds()
     frozen = schedulers.up.pop("c")
-    had = set(frozen.epochs)
+    previous_shards = set(frozen.epochs)
     await schedulers.rounds(6)
     with pytest.raises(FencedError, match="another scheduler has taken over"):
         await frozen.renew()
@@ -114,7 +114,7 @@ async def test_frozen_scheduler_is_fenced_and_rejoins(schedulers: Schedulers) ->
     schedulers.up["c"] = frozen
     await schedulers.rounds()
     await schedulers.assert_even()
-    assert set(frozen.epochs) == had  # Rendezvous hashing is stateless, so the same shards come back.
+    assert set(frozen.epochs) == previous_shards  # Rendezvous hashing is stateless, so the same shards come back.
 
 
 async def test_frozen_scheduler_does_not_consider_others_dead(schedulers: Schedulers) -> None:
@@ -151,10 +151,10 @@ async def test_stall_after_reading_does_not_make_others_look_dead(
 async def test_restarted_scheduler_regains_its_shards_immediately(schedulers: Schedulers) -> None:
     schedulers.start("a", "b")
     await schedulers.rounds()
-    had = set(schedulers.up["a"].epochs)
+    previous_shards = set(schedulers.up["a"].epochs)
     schedulers.start("a")  # Simulate `kill -9` and a restart.
     await schedulers.rounds(1)
-    assert set(schedulers.up["a"].epochs) == had
+    assert set(schedulers.up["a"].epochs) == previous_shards
 
 
 async def test_duplicate_scheduler_name_is_reported(schedulers: Schedulers) -> None:

@@ -24,7 +24,7 @@ FIRST, SECOND = (
 )
 
 
-class _Inlet:
+class _FakeInputBuffer:
     """An input buffer that returns one delivery per round."""
 
     def __init__(self, *waiting: Delivery) -> None:
@@ -50,8 +50,8 @@ class _Inlet:
 class _Store:
     """A store that fails the first round after the second round has started."""
 
-    def __init__(self, inlet: _Inlet) -> None:
-        self._inlet = inlet
+    def __init__(self, buffer: _FakeInputBuffer) -> None:
+        self._buffer = buffer
         self.applied: list[list[Delivery]] = []
         self.state_is_ahead = self.used_uncommitted_state = False
 
@@ -62,13 +62,13 @@ class _Store:
         deliveries, _ = work(None)
         self.applied.append(deliveries.seen)
         if self.applied == [[FIRST]]:
-            await self._inlet.second_round.wait()
+            await self._buffer.second_round.wait()
             self.state_is_ahead = True
             raise RuntimeError("the write failed")
         return TickEffects()
 
 
-class _Hung(_Inlet):
+class _HangingInputBuffer(_FakeInputBuffer):
     """An input buffer that hangs forever when it acknowledges deliveries."""
 
     async def ack(self, deliveries: list[Delivery]) -> None:
@@ -76,7 +76,7 @@ class _Hung(_Inlet):
             await asyncio.Event().wait()
 
 
-def rounds_over(store: Any, inlet: _Inlet, updates: asyncio.Event) -> Any:
+def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event) -> Any:
     def tick(_tx: object, deliveries: list[Delivery], *_: object, **__: object) -> Any:
         return SimpleNamespace(seen=list(deliveries)), None
 
@@ -88,16 +88,16 @@ def rounds_over(store: Any, inlet: _Inlet, updates: asyncio.Event) -> Any:
     engine: Any = SimpleNamespace(
         state=SimpleNamespace(next_poll_at=None), tick=tick, quarantine_failed_row=lambda _: None
     )
-    emitter: Any = SimpleNamespace(
+    publisher: Any = SimpleNamespace(
         take_confirmed=list, restore_confirmed=lambda _: None, publish=lambda *_: None, wait_for_capacity=capacity
     )
     clock: Any = SimpleNamespace(now=lambda: datetime.now(UTC))
-    reported, submitted = cast("Any", inlet), cast("Any", _Inlet())
+    reported, submitted = cast("Any", buffer), cast("Any", _FakeInputBuffer())
     return TickLoop(
         engine,
         store,
         clock,
-        emitter,
+        publisher,
         reported=reported,
         submitted=submitted,
         wakeup=updates,
@@ -109,12 +109,12 @@ def rounds_over(store: Any, inlet: _Inlet, updates: asyncio.Event) -> Any:
 
 
 async def test_round_never_builds_on_state_of_failed_round() -> None:
-    inlet, until, updates = _Inlet(FIRST, SECOND), asyncio.Event(), asyncio.Event()
-    store = _Store(inlet)
-    running = asyncio.create_task(rounds_over(store, inlet, updates).run(until))
+    buffer, until, updates = _FakeInputBuffer(FIRST, SECOND), asyncio.Event(), asyncio.Event()
+    store = _Store(buffer)
+    running = asyncio.create_task(make_tick_loop(store, buffer, updates).run(until))
     updates.set()
     async with asyncio.timeout(5):
-        while len(inlet.settled) < 2:
+        while len(buffer.settled) < 2:
             await asyncio.sleep(0)
     until.set()
     updates.set()
@@ -125,50 +125,50 @@ async def test_round_never_builds_on_state_of_failed_round() -> None:
 
 async def test_hanging_round_ends_session(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tick_loop, "_ROUND_TIMEOUT_S", 0.2)
-    inlet, updates = _Hung(SECOND), asyncio.Event()
+    buffer, updates = _HangingInputBuffer(SECOND), asyncio.Event()
     updates.set()
     with pytest.raises(StoreUnavailableError, match="was abandoned"):
         async with asyncio.timeout(5):
-            await rounds_over(_Store(inlet), inlet, updates).run(asyncio.Event())
+            await make_tick_loop(_Store(buffer), buffer, updates).run(asyncio.Event())
 
 
 async def test_many_rows_that_fail_ticks_are_quarantined_one_by_one() -> None:
-    inlet, updates, until = _Inlet(), asyncio.Event(), asyncio.Event()
+    buffer, updates, until = _FakeInputBuffer(), asyncio.Event(), asyncio.Event()
     left = list(range(2_000))
-    active = rounds_over(_Store(inlet), inlet, updates)
-    active._engine.quarantine_failed_row = lambda _: left.pop()
+    tick_loop_under_test = make_tick_loop(_Store(buffer), buffer, updates)
+    tick_loop_under_test._engine.quarantine_failed_row = lambda _: left.pop()
 
     async def tick(_: object) -> None:
         if left:
             raise ValueError("a bad row")
         until.set()
 
-    active._tick = tick
-    await active._handle([FIRST])
+    tick_loop_under_test._tick = tick
+    await tick_loop_under_test._handle([FIRST])
     assert until.is_set()
 
 
 async def test_scheduler_that_lost_its_shards_quarantines_no_row(harness: SchedulerHarness) -> None:
-    active, blamed = rounds_over(harness.store, _Inlet(), asyncio.Event()), list[Exception]()
-    active._engine.state.epochs = {shard: epoch - 1 for shard, epoch in harness.epochs.items()}
-    active._engine.quarantine_failed_row = blamed.append
+    tick_loop_under_test, blamed = make_tick_loop(harness.store, _FakeInputBuffer(), asyncio.Event()), list[Exception]()
+    tick_loop_under_test._engine.state.epochs = {shard: epoch - 1 for shard, epoch in harness.epochs.items()}
+    tick_loop_under_test._engine.quarantine_failed_row = blamed.append
     with pytest.raises(FencedError):
-        await active._handle_failed(AssertionError("the book is out of date"), [])
+        await tick_loop_under_test._handle_failed(AssertionError("the book is out of date"), [])
     assert not blamed
 
 
 @pytest.mark.parametrize(("refusals", "ticks"), [(1, [2, 2]), (4, [2, 2, 2, 2, 1, 1])])
 async def test_batch_is_retried_whole_after_duplicate_key_conflict(refusals: int, ticks: list[int]) -> None:
-    active, tried = rounds_over(_Store(_Inlet()), _Inlet(), asyncio.Event()), []
+    tick_loop_under_test, tried = make_tick_loop(_Store(_FakeInputBuffer()), _FakeInputBuffer(), asyncio.Event()), []
 
     async def tick(deliveries: list[Delivery], **_: object) -> None:
         tried.append(len(deliveries))
         if len(tried) <= refusals:
             raise StoreRejectedError("duplicate key")
 
-    active._tick = tick
-    active._engine.is_untouched = True
-    await active._handle([FIRST, SECOND])
+    tick_loop_under_test._tick = tick
+    tick_loop_under_test._engine.is_untouched = True
+    await tick_loop_under_test._handle([FIRST, SECOND])
     assert tried == ticks
 
 
@@ -186,9 +186,11 @@ async def test_postponed_submission_is_acknowledged_by_next_tick() -> None:
     submitted = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
     submitted.add([FIRST, SECOND])
     updates.set()
-    active = rounds_over(SimpleNamespace(apply=apply, state_is_ahead=False), _Inlet(), updates)
-    active._submissions = submitted
-    running = asyncio.create_task(active.run(until))
+    tick_loop_under_test = make_tick_loop(
+        SimpleNamespace(apply=apply, state_is_ahead=False), _FakeInputBuffer(), updates
+    )
+    tick_loop_under_test._submissions = submitted
+    running = asyncio.create_task(tick_loop_under_test.run(until))
     async with asyncio.timeout(5):
         while [SECOND] not in settled:
             await asyncio.sleep(0)
@@ -199,11 +201,11 @@ async def test_postponed_submission_is_acknowledged_by_next_tick() -> None:
 
 
 async def test_only_urgent_submission_starts_overlapping_round_under_urgent_load() -> None:
-    begun: list[list[Delivery]] = []
+    started: list[list[Delivery]] = []
     written, updates, until = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def apply(work: Any) -> TickEffects:
-        begun.append(work(None)[0].seen)
+        started.append(work(None)[0].seen)
         updates.set()
         await written.wait()
         return TickEffects()
@@ -214,18 +216,20 @@ async def test_only_urgent_submission_starts_overlapping_round_under_urgent_load
     submitted = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
     submitted.add([urgent])
     updates.set()
-    active = rounds_over(SimpleNamespace(apply=apply, state_is_ahead=False), _Inlet(FIRST, SECOND), updates)
-    active._submissions = submitted
-    running = asyncio.create_task(active.run(until))
+    tick_loop_under_test = make_tick_loop(
+        SimpleNamespace(apply=apply, state_is_ahead=False), _FakeInputBuffer(FIRST, SECOND), updates
+    )
+    tick_loop_under_test._submissions = submitted
+    running = asyncio.create_task(tick_loop_under_test.run(until))
     for _ in range(20):
         await asyncio.sleep(0)
-    assert begun == [[FIRST, urgent]]
+    assert started == [[FIRST, urgent]]
     submitted.add([another])
     updates.set()
     async with asyncio.timeout(5):
-        while len(begun) < 2:
+        while len(started) < 2:
             await asyncio.sleep(0)
-    assert begun[1] == [SECOND, another]
+    assert started[1] == [SECOND, another]
     until.set()
     written.set()
     await running

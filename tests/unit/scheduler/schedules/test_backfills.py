@@ -21,9 +21,9 @@ def schedules_harness() -> SchedulesHarness:
     return schedules_harness
 
 
-@pytest.mark.parametrize("is_folded", [False, True])
+@pytest.mark.parametrize("is_compacted", [False, True])
 def test_backfill_creates_exactly_one_run_per_time_in_range(
-    schedules_harness: SchedulesHarness, is_folded: bool
+    schedules_harness: SchedulesHarness, is_compacted: bool
 ) -> None:
     """Cover the problems reported in apache/airflow#47886, #1266 and #1089."""
     first = schedules_harness.backfill("2025-01-01", "2025-01-03")
@@ -34,7 +34,7 @@ def test_backfill_creates_exactly_one_run_per_time_in_range(
     schedules_harness.finish_calls()
     assert schedules_harness.format_history("%d") == ["01 started", "02 started", "03 started"]
     assert schedules_harness.get_backfill(first).state == "finished"
-    if is_folded:
+    if is_compacted:
         assert schedules_harness.transact(lambda tx: tx.occurrences.compact(schedules_harness.now, 100)) == 3
     second = schedules_harness.backfill("2025-01-01", "2025-01-03")
     schedules_harness.advance_to("2025-03-19T00:00Z")

@@ -42,9 +42,13 @@ def test_run_has_logical_time_and_parameters_of_its_occurrence(schedules_harness
         "2026-03-01T12:00:00Z",
     )
     schedules_harness.advance_to("12:00:07")
-    (fire,) = schedules_harness.list_occurrences()
-    run = schedules_harness.get_run(fire.run)
-    assert (format_timestamp(run.logical_time), fire.offset_s, run.owner) == ("2026-03-01T12:00:00Z", 13 * 3600, "me")
+    (occurrence,) = schedules_harness.list_occurrences()
+    run = schedules_harness.get_run(occurrence.run)
+    assert (format_timestamp(run.logical_time), occurrence.offset_s, run.owner) == (
+        "2026-03-01T12:00:00Z",
+        13 * 3600,
+        "me",
+    )
     assert json.loads(run.params) == {"day": "2026-03-02", "span": ["2026-03-01T01:00:00+13:00", "2026-03-03"]}
     schedules_harness.crash()
     schedules_harness.advance_to("12:00:14")
@@ -121,8 +125,8 @@ def test_occurrence_cancels_previous_run_and_waits_for_its_finally_tasks(schedul
     assert schedules_harness.format_history()[-1] == "12:02 started"
 
 
-@pytest.mark.parametrize(("misfire", "fate"), [("skip", "missed"), ("latest", "started")])
-def test_occurrence_during_pause_follows_misfire_rule(misfire: str, fate: str) -> None:
+@pytest.mark.parametrize(("misfire", "result"), [("skip", "missed"), ("latest", "started")])
+def test_occurrence_during_pause_follows_misfire_rule(misfire: str, result: str) -> None:
     """Cover the problems reported in apache/airflow#57488 and #38669."""
     schedules_harness = SchedulesHarness("2025-02-21T14:00Z")
     schedules_harness.deploy({"cron": "45 20 * * 5", "zone": "Europe/Moscow", "misfire": misfire})
@@ -133,7 +137,7 @@ def test_occurrence_during_pause_follows_misfire_rule(misfire: str, fate: str) -
     schedules_harness.advance_to("06:00:01")
     schedules_harness.finish_calls()
     schedules_harness.advance_to("2025-02-28T17:45Z")
-    assert schedules_harness.format_history("%d %H:%M") == [f"21 17:45 {fate}", "28 17:45 started"]
+    assert schedules_harness.format_history("%d %H:%M") == [f"21 17:45 {result}", "28 17:45 started"]
 
 
 def test_short_delay_is_not_a_misfire(schedules_harness: SchedulesHarness) -> None:
@@ -145,7 +149,7 @@ def test_short_delay_is_not_a_misfire(schedules_harness: SchedulesHarness) -> No
 
 
 @pytest.mark.parametrize(
-    ("fields", "fates"),
+    ("fields", "results"),
     [
         ({"misfire": "skip"}, "missed missed missed"),
         ({"misfire": "latest"}, "missed missed started"),
@@ -157,12 +161,12 @@ def test_short_delay_is_not_a_misfire(schedules_harness: SchedulesHarness) -> No
     ],
 )
 def test_each_logical_time_during_outage_is_recorded(
-    schedules_harness: SchedulesHarness, fields: dict[str, Any], fates: str
+    schedules_harness: SchedulesHarness, fields: dict[str, Any], results: str
 ) -> None:
     schedules_harness.deploy({**HOURLY, **fields})
     schedules_harness.advance_to("14:30")
     assert schedules_harness.format_history("%H") == [
-        f"{hour} {fate}" for hour, fate in enumerate(fates.split(), start=12)
+        f"{hour} {result}" for hour, result in enumerate(results.split(), start=12)
     ]
 
 
@@ -276,7 +280,7 @@ def test_corrupt_schedule_does_not_block_others_and_redeploy_repairs_it(schedule
     assert [one.state for one in schedules_harness.list_occurrences("default/bad")] == ["started"]
 
 
-def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[SchedulerEngine]) -> None:
+def apply_random_event(schedules_harness: SchedulesHarness, rng: Random, engines: list[SchedulerEngine]) -> None:
     """Apply one random event to the clock, a scheduler or the schedule."""
     match rng.choice(
         ("time", "time", "time", "back", "crash", "move", "frozen", "finish_calls", "pause", "resume", "fill")
@@ -325,7 +329,7 @@ def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, mon
         {**MINUTELY, "until": "2026-03-01T12:15Z", **rules}, **rng.choice(({}, {"concurrency": {"key": "k"}}))
     )
     for _ in range(25):
-        disturb(schedules_harness, rng, engines)
+        apply_random_event(schedules_harness, rng, engines)
         assert sum(not schedules_harness.get_run(run).origin for run in schedules_harness.list_active_runs()) <= {
             "allow": 15,
             2: 2,
@@ -351,7 +355,7 @@ def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, mon
 
 
 @pytest.mark.parametrize(
-    ("then", "fates"),
+    ("new_schedule", "results"),
     [
         ({"cron": "0 0 * * *"}, ["started", "waiting", "waiting", "changed"]),
         ({"cron": "0 0 * * *", "misfire": "all", "max_waiting": 1}, ["started", "waiting", "changed"]),
@@ -359,7 +363,7 @@ def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, mon
     ],
 )
 def test_held_back_occurrences_are_shown_and_recorded_on_redeploy(
-    schedules_harness: SchedulesHarness, then: Any, fates: list[str], capsys: pytest.CaptureFixture[str]
+    schedules_harness: SchedulesHarness, new_schedule: Any, results: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", "max_waiting": 1}
     schedules_harness.deploy(schedule)
@@ -367,20 +371,20 @@ def test_held_back_occurrences_are_shown_and_recorded_on_redeploy(
     assert re.search(r"since .*12:02.* are held back", describe_next_occurrence(schedules_harness.deploy(schedule)))
     print_schedules([schedules_harness.deploy(schedule)])
     assert "held back" in " ".join(capsys.readouterr().out.split())
-    schedules_harness.deploy(then)
+    schedules_harness.deploy(new_schedule)
     schedules_harness.advance_to("12:06")
-    assert schedules_harness.format_history() == [f"12:0{n} {fate}" for n, fate in enumerate(fates)]
+    assert schedules_harness.format_history() == [f"12:0{n} {result}" for n, result in enumerate(results)]
 
 
-@pytest.mark.parametrize("then", [{"cron": "0 0 * * *", "misfire": "all"}, None])
+@pytest.mark.parametrize("new_schedule", [{"cron": "0 0 * * *", "misfire": "all"}, None])
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_dropped_occurrences_are_recorded_after_many_unobserved_deploys(
-    schedules_harness: SchedulesHarness, then: Any, *, is_damaged: bool
+    schedules_harness: SchedulesHarness, new_schedule: Any, *, is_damaged: bool
 ) -> None:
     schedules_harness.deploy(MINUTELY)
     schedules_harness.advance_to("12:00")
     schedules_harness.now += timedelta(minutes=5)
-    for schedule in (*({"cron": f"{n} 3 * * *"} for n in range(12)), then):
+    for schedule in (*({"cron": f"{n} 3 * * *"} for n in range(12)), new_schedule):
         schedules_harness.deploy(schedule)
     if is_damaged:
         run_sync(
@@ -389,9 +393,9 @@ def test_dropped_occurrences_are_recorded_after_many_unobserved_deploys(
             )
         )
     schedules_harness.advance_to("12:06")
-    is_kept = then and not is_damaged
+    is_retained = new_schedule and not is_damaged
     assert schedules_harness.format_history()[1:] == (
-        ["12:01 waiting", "12:02 changed"] if is_kept else ["12:01 changed"]
+        ["12:01 waiting", "12:02 changed"] if is_retained else ["12:01 changed"]
     )
 
 

@@ -22,11 +22,11 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction) -> 
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)])))
     )
-    later(harness, seconds=1)
-    later(harness, seconds=1)
+    advance_with_heartbeats(harness, seconds=1)
+    advance_with_heartbeats(harness, seconds=1)
 
 
-def later(harness: SchedulerHarness, **length: float) -> None:
+def advance_with_heartbeats(harness: SchedulerHarness, **length: float) -> None:
     harness.advance(**length)
     harness.deliver(*(worker.heartbeat() for worker in harness.workers.values()))
 
@@ -34,10 +34,10 @@ def later(harness: SchedulerHarness, **length: float) -> None:
 def test_not_before_survives_crash_and_deadlines_count_from_it() -> None:
     harness = SchedulerHarness()
     run = harness.submit({"a": call(deadline="1h")}, RunSubmission(key="k", not_before=START + HOUR))
-    later(harness, minutes=59)
+    advance_with_heartbeats(harness, minutes=59)
     assert harness.get_states(run) == {}
     harness.crash()
-    later(harness, minutes=2)
+    advance_with_heartbeats(harness, minutes=2)
     assert (harness.get_states(run), harness.get_task(run).deadline_at) == ({"a": "ready"}, START + 2 * HOUR)
 
 
@@ -48,7 +48,7 @@ def test_run_waiting_for_not_before_does_not_hold_concurrency_key() -> None:
         one.run for one in harness.submit_and_get_reply(SubmitMessage(owner="me", workflow=workflow, runs=runs)).results
     )
     for hours in (0, 2):
-        later(harness, hours=hours)
+        advance_with_heartbeats(harness, hours=hours)
         assert (harness.get_run(then).state, harness.get_run(now).state) == ("accepted", "running")
     send_command(harness, now, "cancel")
     assert harness.get_run(then).state == "running"
@@ -58,7 +58,7 @@ def test_run_waiting_for_not_before_does_not_hold_concurrency_key() -> None:
 def test_unstarted_run_expires_and_retry_starts_it(times: dict[str, Any]) -> None:
     harness = SchedulerHarness()
     run = harness.submit({"a": call()}, RunSubmission(**{"key": "k", "expires": START + HOUR, **times}))
-    later(harness, seconds=1)
+    advance_with_heartbeats(harness, seconds=1)
     harness.now += 2 * HOUR
     harness.add_workers(FakeWorker("hand"))
     assert (harness.get_run(run).state, harness.dispatches) == ("cancelled", [])
@@ -72,7 +72,7 @@ def test_claim_prevents_run_expiry_but_dispatch_does_not(is_claimed: bool, state
     harness, worker = SchedulerHarness(), make_job_worker("hand")
     harness.add_workers(worker)
     run = harness.submit({"a": job()}, RunSubmission(key="k", expires=START + timedelta(seconds=5)))
-    later(harness, seconds=1)
+    advance_with_heartbeats(harness, seconds=1)
     if is_claimed:
         harness.grant(worker, harness.last_dispatch())
     harness.advance(seconds=5)
@@ -126,14 +126,14 @@ def test_wall_clock_deadline_is_next_such_time_in_schedule_zone(wall: str, due: 
 
 
 def test_predicted_deadline_miss_names_critical_path() -> None:
-    harness, foresight = SchedulerHarness(), DeadlinePredictor()
+    harness, predictor = SchedulerHarness(), DeadlinePredictor()
     tasks = {
         "short": call(expected_duration="1m"),
         "long": call(expected_duration="40m"),
         "aside": call(expected_duration="9h"),
     }
     harness.submit({**tasks, "end": call(needs=["short", "long"], expected_duration="10m", deadline="1h")})
-    assert harness.transact(lambda tx: foresight.poll(tx, START + timedelta(minutes=9))) == []
-    (alert,) = harness.transact(lambda tx: foresight.poll(tx, START + timedelta(minutes=12)))
+    assert harness.transact(lambda tx: predictor.poll(tx, START + timedelta(minutes=9))) == []
+    (alert,) = harness.transact(lambda tx: predictor.poll(tx, START + timedelta(minutes=12)))
     assert "2m late" in alert.text
     assert "long (40m) → end (10m)." in alert.cause

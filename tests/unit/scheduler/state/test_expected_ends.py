@@ -24,25 +24,25 @@ def ref(n: int) -> TaskRef:
     st.lists(st.floats(0.001, 0.5), min_size=1, max_size=20),
 )
 def test_counts_in_flight_tasks_expected_to_finish_about_now(
-    seconds: list[float], over: set[int], steps: list[float]
+    seconds: list[float], finished: set[int], steps: list[float]
 ) -> None:
-    endings, now = ExpectedEndTracker(), NOW
+    tracker, now = ExpectedEndTracker(), NOW
     in_flight = {ref(n) for n in range(len(seconds))}
-    for n, lasts in enumerate(seconds):
-        endings.add(ref(n), compute_expected_end(NOW, lasts), in_flight, len(in_flight))
-    in_flight -= {ref(n) for n in over}
+    for n, duration_s in enumerate(seconds):
+        tracker.add(ref(n), compute_expected_end(NOW, duration_s), in_flight, len(in_flight))
+    in_flight -= {ref(n) for n in finished}
     for step in steps:
         now += timedelta(seconds=step)
-        ends = {ref(n): compute_expected_end(NOW, lasts) for n, lasts in enumerate(seconds)}
-        about = [task for task in in_flight if now - FREE_SOON_WINDOW <= ends[task] <= now + FREE_SOON_WINDOW]
-        assert endings.count_ending_soon(now, in_flight) == len(about)
+        ends = {ref(n): compute_expected_end(NOW, duration_s) for n, duration_s in enumerate(seconds)}
+        ending_soon = [task for task in in_flight if now - FREE_SOON_WINDOW <= ends[task] <= now + FREE_SOON_WINDOW]
+        assert tracker.count_ending_soon(now, in_flight) == len(ending_soon)
 
 
 def test_tasks_that_finish_early_do_not_stay_in_memory() -> None:
-    endings = ExpectedEndTracker()
+    tracker = ExpectedEndTracker()
     for n in range(20_000):
-        endings.add(ref(n), compute_expected_end(NOW, 3600), {ref(n)}, 1)
-    assert len(endings) <= 1_002
+        tracker.add(ref(n), compute_expected_end(NOW, 3600), {ref(n)}, 1)
+    assert len(tracker) <= 1_002
 
 
 def test_huge_expected_duration_does_not_overflow() -> None:

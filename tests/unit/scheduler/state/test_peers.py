@@ -76,13 +76,13 @@ def test_shard_leader_is_woken_immediately_for_cancel(harness: SchedulerHarness)
 def test_wakeup_for_other_shards_is_ignored(harness: SchedulerHarness) -> None:
     harness.acquire_shards([0])
     harness.deliver()
-    look_at = harness.engine.state.next_poll_at
+    next_poll_at = harness.engine.state.next_poll_at
     harness.deliver(WakeupMessage(shards=[1, 2]))
-    assert harness.engine.state.next_poll_at == look_at
+    assert harness.engine.state.next_poll_at == next_poll_at
     harness.now += DEMAND_TTL / 30
     harness.deliver(WakeupMessage(shards=[0, 2]))
     assert harness.engine.state.next_poll_at is not None
-    assert harness.engine.state.next_poll_at > look_at
+    assert harness.engine.state.next_poll_at > next_poll_at
 
 
 def test_fenced_scheduler_sends_no_replies_from_stale_state(harness: SchedulerHarness) -> None:
@@ -176,9 +176,9 @@ def test_demand_is_published_periodically(harness: SchedulerHarness) -> None:
     harness.submit({f"t{n}": call() for n in range(5)})
     harness.hints.clear()
     harness.advance(seconds=1)
-    text = QueueDemand(in_flight=2, ready=3, queued=3, oldest_s=1)
+    published = QueueDemand(in_flight=2, ready=3, queued=3, oldest_s=1)
     assert list_published_demands(harness) == [
-        SchedulerDemand(scheduler="here", task_queues={TASK_QUEUE: text}, slots={TASK_QUEUE: 2})
+        SchedulerDemand(scheduler="here", task_queues={TASK_QUEUE: published}, slots={TASK_QUEUE: 2})
     ]
     harness.advance(seconds=1)
     assert len(list_published_demands(harness)) == 2
@@ -257,11 +257,11 @@ def test_demand_includes_largest_task_oldest_age_and_mean_run_time(alone: Schedu
     alone.hints.clear()
     alone.submit({f"t{n}": {**call(), "slots": 2} for n in range(3)})
     alone.advance(seconds=7)
-    text = list_published_demands(alone)[-1].task_queues[TASK_QUEUE]
-    assert (text.in_flight, text.ready, text.queued, text.max_task_slots) == (4, 4, 6, 4), (
+    published = list_published_demands(alone)[-1].task_queues[TASK_QUEUE]
+    assert (published.in_flight, published.ready, published.queued, published.max_task_slots) == (4, 4, 6, 4), (
         "ready: the slots they can fill"
     )
-    assert (text.oldest_s, text.mean_s) == (7.0, 3.0)
+    assert (published.oldest_s, published.mean_s) == (7.0, 3.0)
 
 
 def test_demand_includes_site_that_run_is_pinned_to(alone: SchedulerHarness) -> None:
@@ -282,9 +282,9 @@ def test_invalid_run_site_does_not_prevent_publishing_demand(alone: SchedulerHar
     alone.engine.state.runs.sites[run] = "No Site!"
     alone.hints.clear()
     alone.advance(seconds=2)
-    text = list_published_demands(alone)[-1]
-    assert (text.task_queues["job"].queued, text.task_queues["job"].sites) == (2, {})
-    assert decode(text.KIND, encode(text), SchedulerDemand) == text
+    published = list_published_demands(alone)[-1]
+    assert (published.task_queues["job"].queued, published.task_queues["job"].sites) == (2, {})
+    assert decode(published.KIND, encode(published), SchedulerDemand) == published
 
 
 def test_demand_with_more_in_reserve_than_in_flight_frees_no_slots(harness: SchedulerHarness) -> None:

@@ -13,32 +13,32 @@ from warrener_services.scheduler.state.runs import RunCursors
 RUN = RunId("0" * 16)
 
 
-def deal_with(left: list[int], limit: int, bookmarks: RunCursors) -> int:
+def process_all_tasks(left: list[int], limit: int, cursors: RunCursors) -> int:
     """Process tasks in batches until the cursor reports the end, and return the number of full scans.
 
     `left` holds the task numbers in the order in which the database returns them.
     """
-    request: list[range | None] = []
+    queried_ranges: list[range | None] = []
 
     def read(numbers: range | None) -> list[TaskRow]:
-        request.append(numbers)
+        queried_ranges.append(numbers)
         return [make_task_row(RUN, n) for n in left if numbers is None or n in numbers][:limit]
 
-    are_all = False
-    while not are_all:
-        rows, are_all = bookmarks.read_next(RUN, limit, read)
+    is_complete = False
+    while not is_complete:
+        rows, is_complete = cursors.read_next(RUN, limit, read)
         for row in rows:
             left.remove(row.n)
-    return request.count(None)
+    return queried_ranges.count(None)
 
 
 @given(st.lists(st.integers(0, 60), unique=True), st.integers(1, 7), st.integers(0, 60))
 def test_no_task_is_missed_for_any_order_or_stale_cursor(left: list[int], limit: int, old: int) -> None:
-    bookmarks = RunCursors()
-    bookmarks.read_next(RUN, 1, lambda _: [make_task_row(RUN, old)])
-    deal_with(left, limit, bookmarks)
+    cursors = RunCursors()
+    cursors.read_next(RUN, 1, lambda _: [make_task_row(RUN, old)])
+    process_all_tasks(left, limit, cursors)
     assert left == []
 
 
 def test_large_run_needs_only_two_full_scans() -> None:
-    assert deal_with([*range(200)], 5, RunCursors()) == 2
+    assert process_all_tasks([*range(200)], 5, RunCursors()) == 2

@@ -80,7 +80,7 @@ def cancel(harness: SchedulerHarness, run: RunId) -> None:
     harness.advance(seconds=1)
 
 
-@pytest.mark.parametrize("is_read_anew", [False, True])
+@pytest.mark.parametrize("is_reloaded", [False, True])
 @pytest.mark.parametrize(
     ("tasks", "top"),
     [
@@ -97,14 +97,14 @@ def test_single_cancel_ends_run_with_corrupt_task(
     tasks: dict[str, Any],
     top: dict[str, Any],
     *,
-    is_read_anew: bool,
+    is_reloaded: bool,
 ) -> None:
     run = submit_run(harness, tasks, **top)
     harness.advance(seconds=1)
     if "job" in tasks["bad"]:
         harness.grant(worker, harness.last_dispatch("bad[0]" if "for_each" in tasks["bad"] else "bad"))
     damage(harness, "bad")
-    if is_read_anew:
+    if is_reloaded:
         harness.acquire_shards()
     cancel(harness, run)
     for _ in range(5):

@@ -35,7 +35,7 @@ def memory(harness: SchedulerHarness, run: RunId, n: int = 0) -> Json:
     return json.loads(harness.get_task(run, n).spec)["resources"]["memory"]
 
 
-def end(harness: SchedulerHarness, worker: FakeWorker, name: str, output: Any = None) -> None:
+def complete_job(harness: SchedulerHarness, worker: FakeWorker, name: str, output: Any = None) -> None:
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch(name)), AttemptOutcome.SUCCEEDED, output=output)
     )
@@ -114,12 +114,12 @@ def test_rerun_task_fails_with_reason_if_its_application_was_removed(
     run = harness.submit(
         {"a": job(), "b": {"job": {"application": "sim", "args": ["{{ tasks.a.output.n }}"]}, "needs": ["a"]}}
     )
-    end(harness, worker, "a", {"n": 1})
+    complete_job(harness, worker, "a", {"n": 1})
     assert harness.last_dispatch("b").body["argv"] == ["sim", "1"]
-    end(harness, worker, "b")
+    complete_job(harness, worker, "b")
     apply(harness, 2, targets={"here": HPC})
     assert send_command(harness, run, "rerun", tasks=["a"]) is None
-    end(harness, worker, "a", {"n": 2})
+    complete_job(harness, worker, "a", {"n": 2})
     harness.advance(seconds=1)
     assert harness.get_task(run, 1).state == TaskState.FAILED
     assert "there is no application 'sim'" in (harness.get_task(run, 1).message or "")

@@ -10,12 +10,12 @@ from tests.support.history.checker import check_history
 from tests.support.history.report import CampaignReport
 
 RUN = "d1aaaaaaaaaaaaaa"
-BEGUN = [
+OPENING_EVENTS = [
     {"what": "campaign", "name": "kills", "seed": 7},
     {"what": "submitted", "key": "k", "expected": ["succeeded"]},
     {"what": "accepted", "key": "k", "run": RUN},
 ]
-ENDED = [{"what": "over", "name": "kill", "target": "gateway", "trial": 1}, {"what": "ended"}]
+CLOSING_EVENTS = [{"what": "over", "name": "kill", "target": "gateway", "trial": 1}, {"what": "ended"}]
 
 
 def stored(state: str = "succeeded", tasks: list[Any] | None = None) -> dict[str, Any]:
@@ -34,72 +34,74 @@ def start(kind: str = "job", task: str = "first", attempt: int = 1, what: str = 
     return {"what": what, "kind": kind, "run": RUN, "task": task, "attempt": attempt, "host": "meadow-1"}
 
 
-def verdict_of(tmp_path: Path, *lines: dict[str, Any], begun: list[Any] = BEGUN) -> CampaignReport:
+def check_events(tmp_path: Path, *lines: dict[str, Any], begun: list[Any] = OPENING_EVENTS) -> CampaignReport:
     path = tmp_path / "history.jsonl"
-    listed = [*begun, *lines, *ENDED]
+    listed = [*begun, *lines, *CLOSING_EVENTS]
     path.write_text("".join(json.dumps({"at": at, **line}) + "\n" for at, line in enumerate(listed)) + '{"at":9,"wha')
     return check_history(path)
 
 
-def found(verdict: CampaignReport) -> dict[str, int]:
-    return {kind: len(some) for kind, some in verdict.violations.items() if some}
+def count_violations(report: CampaignReport) -> dict[str, int]:
+    return {kind: len(some) for kind, some in report.violations.items() if some}
 
 
 def test_correct_run_has_no_violations(tmp_path: Path) -> None:
-    verdict = verdict_of(tmp_path, start(), start(what="end"), stored())
-    assert found(verdict) == {}
-    assert (verdict.trials, verdict.bound, verdict.runs, verdict.tasks) == (1, 1.0, 1, 1)
+    report = check_events(tmp_path, start(), start(what="end"), stored())
+    assert count_violations(report) == {}
+    assert (report.trials, report.bound, report.runs, report.tasks) == (1, 1.0, 1, 1)
 
 
 def test_failure_rate_bound_follows_rule_of_three(tmp_path: Path) -> None:
     many = {"what": "over", "name": "messages", "target": "all", "trial": 0, "trials": 999}
-    verdict = verdict_of(tmp_path, stored(), many)
-    assert verdict.bound == 3 / 1000
+    report = check_events(tmp_path, stored(), many)
+    assert report.bound == 3 / 1000
 
 
 def test_no_bound_is_reported_if_there_are_violations(tmp_path: Path) -> None:
-    assert verdict_of(tmp_path).bound is None
+    assert check_events(tmp_path).bound is None
 
 
 def test_accepted_run_missing_from_store_counts_as_lost(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path)) == {"lost": 1}
+    assert count_violations(check_events(tmp_path)) == {"lost": 1}
 
 
 def test_accepted_run_that_never_finished_counts_as_lost(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path, stored("running", [["first", "job", "running", 1, None]]))) == {"lost": 1}
+    assert count_violations(check_events(tmp_path, stored("running", [["first", "job", "running", 1, None]]))) == {
+        "lost": 1
+    }
 
 
 def test_unanswered_submission_counts_as_unexpected(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path, begun=BEGUN[:2])) == {"unexpected": 1}
+    assert count_violations(check_events(tmp_path, begun=OPENING_EVENTS[:2])) == {"unexpected": 1}
 
 
 def test_two_runs_for_one_key_count_as_duplicate(tmp_path: Path) -> None:
     other = {"what": "accepted", "key": "k", "run": "d1bbbbbbbbbbbbbb"}
-    assert found(verdict_of(tmp_path, other, stored()))["doubled"] == 1
+    assert count_violations(check_events(tmp_path, other, stored()))["doubled"] == 1
 
 
 def test_attempt_started_twice_counts_as_duplicate(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path, start(), start(), stored())) == {"doubled": 1}
+    assert count_violations(check_events(tmp_path, start(), start(), stored())) == {"doubled": 1}
 
 
 def test_second_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 2]]
-    verdict = verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks))
-    assert (found(verdict), verdict.requeued, verdict.overlapped) == ({}, 1, 0)
+    report = check_events(tmp_path, start(), start(attempt=2), stored(tasks=tasks))
+    assert (count_violations(report), report.requeued, report.overlapped) == ({}, 1, 0)
 
 
 def test_overlapping_attempts_are_counted(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 2]]
-    verdict = verdict_of(tmp_path, start(), start(attempt=2), start(what="end"), stored(tasks=tasks))
-    assert verdict.overlapped == 1
+    report = check_events(tmp_path, start(), start(attempt=2), start(what="end"), stored(tasks=tasks))
+    assert report.overlapped == 1
 
 
 def test_job_that_survives_worker_restart_counts_as_recovered(tmp_path: Path) -> None:
     again = {"what": "again", "target": "job-meadow-1", "host": "meadow-1"}
-    verdict = verdict_of(tmp_path, start(), again, start(what="end"), stored())
-    assert (found(verdict), verdict.recovered) == ({}, 1)
+    report = check_events(tmp_path, start(), again, start(what="end"), stored())
+    assert (count_violations(report), report.recovered) == ({}, 1)
     other_location = {**again, "host": "meadow-2"}
-    assert verdict_of(tmp_path, start(), other_location, start(what="end"), stored()).recovered == 0
+    assert check_events(tmp_path, start(), other_location, start(what="end"), stored()).recovered == 0
 
 
 @pytest.mark.parametrize(
@@ -114,46 +116,50 @@ def test_job_that_survives_worker_restart_counts_as_recovered(tmp_path: Path) ->
 def test_final_states_can_come_from_events_instead_of_store(
     received: list[str], wrong: dict[str, int], tmp_path: Path
 ) -> None:
-    begun = [{**BEGUN[0], "witness": "events"}, *BEGUN[1:]]
-    verdict = verdict_of(tmp_path, *({"what": "heard", "key": "k", "state": state} for state in received), begun=begun)
-    assert found(verdict) == wrong
-    assert sum(verdict.ends.values()) == (len(received) == 1)
+    begun = [{**OPENING_EVENTS[0], "witness": "events"}, *OPENING_EVENTS[1:]]
+    report = check_events(tmp_path, *({"what": "heard", "key": "k", "state": state} for state in received), begun=begun)
+    assert count_violations(report) == wrong
+    assert sum(report.final_states.values()) == (len(received) == 1)
 
 
 @pytest.mark.parametrize(
     ("state", "wrong"), [("succeeded", {}), ("failed", {"unexpected": 1}), ("running", {"lost": 1})]
 )
 def test_state_received_by_client_must_match_store(state: str, wrong: dict[str, int], tmp_path: Path) -> None:
-    begun = [{**BEGUN[0], "witness": "events"}, *BEGUN[1:]]
+    begun = [{**OPENING_EVENTS[0], "witness": "events"}, *OPENING_EVENTS[1:]]
     received = {"what": "heard", "key": "k", "state": "succeeded"}
-    verdict = verdict_of(tmp_path, received, stored(state), begun=begun)
-    assert found(verdict) == wrong
-    assert verdict.ends == {"succeeded": 1}
+    report = check_events(tmp_path, received, stored(state), begun=begun)
+    assert count_violations(report) == wrong
+    assert report.final_states == {"succeeded": 1}
 
 
 def test_applied_stale_result_counts_as_duplicate(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 1]]
-    assert found(verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks))) == {"doubled": 1}
+    assert count_violations(check_events(tmp_path, start(), start(attempt=2), stored(tasks=tasks))) == {"doubled": 1}
 
 
 def test_at_most_once_call_started_twice_counts_as_duplicate(tmp_path: Path) -> None:
     tasks = [["fourfold", "call", "succeeded", 1, 12]]
     twice = [start("call", "fourfold", 0)] * 2
-    assert found(verdict_of(tmp_path, *twice, stored(tasks=tasks))) == {"doubled": 1}
+    assert count_violations(check_events(tmp_path, *twice, stored(tasks=tasks))) == {"doubled": 1}
 
 
 def test_direct_call_may_start_twice(tmp_path: Path) -> None:
     tasks = [["double", "call", "succeeded", 1, 6]]
     twice = [start("call", "double", 0)] * 2
-    assert found(verdict_of(tmp_path, *twice, stored(tasks=tasks))) == {}
+    assert count_violations(check_events(tmp_path, *twice, stored(tasks=tasks))) == {}
 
 
 def test_wrong_result_counts_as_unexpected(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path, stored(tasks=[["double", "call", "succeeded", 1, 7]]))) == {"unexpected": 1}
+    assert count_violations(check_events(tmp_path, stored(tasks=[["double", "call", "succeeded", 1, 7]]))) == {
+        "unexpected": 1
+    }
 
 
 def test_wrong_final_state_counts_as_unexpected(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path, stored("failed", [["first", "job", "failed", 1, None]]))) == {"unexpected": 1}
+    assert count_violations(check_events(tmp_path, stored("failed", [["first", "job", "failed", 1, None]]))) == {
+        "unexpected": 1
+    }
 
 
 @pytest.mark.parametrize(("attempts", "wrong"), [(3, {}), (2, {"unexpected": 1})])
@@ -161,46 +167,50 @@ def test_poison_failure_is_valid_only_after_three_attempts(
     attempts: int, wrong: dict[str, int], tmp_path: Path
 ) -> None:
     poison = stored("failed", [["first", "job", "failed", attempts, None, "poison"]])
-    verdict = verdict_of(tmp_path, poison)
-    assert (found(verdict), verdict.poisoned) == (wrong, 1 if attempts == 3 else 0)
+    report = check_events(tmp_path, poison)
+    assert (count_violations(report), report.poisoned) == (wrong, 1 if attempts == 3 else 0)
 
 
 def test_unfinished_task_of_finished_run_counts_as_stuck(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path, stored(tasks=[["first", "job", "running", 1, None]]))) == {"stuck": 1}
+    assert count_violations(check_events(tmp_path, stored(tasks=[["first", "job", "running", 1, None]]))) == {
+        "stuck": 1
+    }
 
 
 def test_measurement_over_limit_or_missing_counts_as_late(tmp_path: Path) -> None:
     slow = {"what": "figure", "name": "known, s", "value": 16.0, "limit": 15, "target": "meadow-1"}
     never = {**slow, "value": None}
-    verdict = verdict_of(tmp_path, stored(), slow, never)
-    assert found(verdict) == {"late": 2}
-    assert verdict.to_dict()["figures"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
+    report = check_events(tmp_path, stored(), slow, never)
+    assert count_violations(report) == {"late": 2}
+    assert report.to_dict()["figures"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
 
 
 def test_attempt_requeued_from_live_worker_counts_as_duplicate(tmp_path: Path) -> None:
-    begun = [{**BEGUN[0], "single": True}, *BEGUN[1:]]
+    begun = [{**OPENING_EVENTS[0], "single": True}, *OPENING_EVENTS[1:]]
     tasks = [["first", "job", "succeeded", 2, 2]]
-    assert found(verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks), begun=begun)) == {"doubled": 1}
+    assert count_violations(check_events(tmp_path, start(), start(attempt=2), stored(tasks=tasks), begun=begun)) == {
+        "doubled": 1
+    }
 
 
 def test_unclaimed_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
-    begun = [{**BEGUN[0], "single": True}, *BEGUN[1:]]
+    begun = [{**OPENING_EVENTS[0], "single": True}, *OPENING_EVENTS[1:]]
     tasks = [["first", "job", "succeeded", 2, 2, None, 1]]
-    assert found(verdict_of(tmp_path, start(attempt=2), stored(tasks=tasks), begun=begun)) == {}
+    assert count_violations(check_events(tmp_path, start(attempt=2), stored(tasks=tasks), begun=begun)) == {}
 
 
 def test_violation_recorded_by_campaign_is_counted(tmp_path: Path) -> None:
-    assert found(verdict_of(tmp_path, stored(), {"what": "wrong", "text": "half a row", "kind": "stuck"})) == {
-        "stuck": 1
-    }
+    assert count_violations(
+        check_events(tmp_path, stored(), {"what": "wrong", "text": "half a row", "kind": "stuck"})
+    ) == {"stuck": 1}
 
 
 def test_history_without_end_marker_counts_as_unexpected(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
-    path.write_text("".join(json.dumps({"at": 1.0, **line}) + "\n" for line in [*BEGUN, stored()]))
-    assert found(check_history(path)) == {"unexpected": 1}
+    path.write_text("".join(json.dumps({"at": 1.0, **line}) + "\n" for line in [*OPENING_EVENTS, stored()]))
+    assert count_violations(check_history(path)) == {"unexpected": 1}
 
 
 def test_campaign_counters_are_summed_in_report(tmp_path: Path) -> None:
     counted = [{"what": "counted", "names": names} for names in (["kills", "cuts"], ["kills"])]
-    assert verdict_of(tmp_path, *counted).to_dict()["counts"] == {"cuts": 1, "kills": 2}
+    assert check_events(tmp_path, *counted).to_dict()["counts"] == {"cuts": 1, "kills": 2}

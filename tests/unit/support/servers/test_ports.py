@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.servers.process import find_free_port
 
-ALIKE = """
+SAME_SEED_SCRIPT = """
 import random
 from tests.support.servers.process import find_free_port
 random.SystemRandom = lambda: random.Random(1)
@@ -23,6 +23,6 @@ def test_allocated_port_is_not_given_to_other_process_before_it_is_bound(monkeyp
     monkeypatch.setattr(random, "SystemRandom", lambda: random.Random(1))
     ours = find_free_port()
     other = subprocess.run(
-        [sys.executable, "-c", ALIKE], cwd=Path(__file__).parents[4], capture_output=True, check=True
+        [sys.executable, "-c", SAME_SEED_SCRIPT], cwd=Path(__file__).parents[4], capture_output=True, check=True
     )
     assert int(other.stdout) != ours

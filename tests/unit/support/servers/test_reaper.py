@@ -13,7 +13,7 @@ from tests.support.attempts import is_alive
 from tests.support.waiting import wait_until_sync
 
 ROOT = Path(__file__).parents[4]
-PROGRAM = """
+SCRIPT = """
 import sys, time
 from pathlib import Path
 from tests.support.servers.process import ManagedProcess
@@ -29,13 +29,13 @@ time.sleep(60)
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_servers_exit_with_parent_process(tmp_path: Path, number: signal.Signals) -> None:
     with subprocess.Popen(
-        [sys.executable, "-c", PROGRAM, tmp_path], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    ) as program:
-        assert program.stdout is not None
-        program.stdout.readline()
+        [sys.executable, "-c", SCRIPT, tmp_path], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as parent:
+        assert parent.stdout is not None
+        parent.stdout.readline()
         wait_until_sync(lambda: len(pids(tmp_path)) == 2)
         assert all(map(is_alive, pids(tmp_path)))
-        program.send_signal(number)
+        parent.send_signal(number)
     wait_until_sync(lambda: not any(map(is_alive, pids(tmp_path))))
 
 

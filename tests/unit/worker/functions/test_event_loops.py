@@ -25,12 +25,12 @@ from warrener.worker.functions.thread_pool import CallThreadPool
 from warrener.worker.functions.worker import CallExecutor, Worker
 
 
-def an_assignment(name: str) -> Assignment:
+def make_assignment(name: str) -> Assignment:
     dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body={"function": name})
     return Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None)
 
 
-class Blocking:
+class BlockingTestbed:
     """An event loop pool, and an async function that blocks its loop until `gate` is set."""
 
     def __init__(self) -> None:
@@ -44,19 +44,19 @@ class Blocking:
         return "late"
 
     async def run(self, name: str, what: Any) -> Any:
-        return await self.loops.run(an_assignment(name), what)
+        return await self.loops.run(make_assignment(name), what)
 
 
 @pytest.fixture
-def blocking(monkeypatch: pytest.MonkeyPatch) -> Iterator[Blocking]:
+def blocking(monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockingTestbed]:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.02)
-    blocking = Blocking()
+    blocking = BlockingTestbed()
     yield blocking
     blocking.gate.set()
     blocking.loops.close()
 
 
-async def test_new_call_runs_on_another_loop_while_one_is_blocked(blocking: Blocking) -> None:
+async def test_new_call_runs_on_another_loop_while_one_is_blocked(blocking: BlockingTestbed) -> None:
     async def quick() -> int:
         return threading.get_ident()
 
@@ -70,7 +70,7 @@ async def test_new_call_runs_on_another_loop_while_one_is_blocked(blocking: Bloc
     assert await blocker == "late"
 
 
-async def test_call_on_blocked_loop_fails_as_lost_and_names_blocker(blocking: Blocking) -> None:
+async def test_call_on_blocked_loop_fails_as_lost_and_names_blocker(blocking: BlockingTestbed) -> None:
     waits = asyncio.Event()
 
     async def wait() -> None:
@@ -99,11 +99,11 @@ async def test_loop_that_responds_during_probe_is_not_considered_blocked(monkeyp
     assert not is_blocked
 
 
-async def test_cancelled_call_can_clean_up(blocking: Blocking) -> None:
-    begun, cleaned = threading.Event(), threading.Event()
+async def test_cancelled_call_can_clean_up(blocking: BlockingTestbed) -> None:
+    started, cleaned = threading.Event(), threading.Event()
 
     async def careful() -> None:
-        begun.set()
+        started.set()
         try:
             await asyncio.Event().wait()
         finally:
@@ -111,7 +111,7 @@ async def test_cancelled_call_can_clean_up(blocking: Blocking) -> None:
             cleaned.set()
 
     task = asyncio.create_task(blocking.run("careful", careful))
-    await asyncio.to_thread(begun.wait, 60)
+    await asyncio.to_thread(started.wait, 60)
     task.cancel()
     await asyncio.wait([task])
     assert cleaned.is_set()
@@ -119,21 +119,21 @@ async def test_cancelled_call_can_clean_up(blocking: Blocking) -> None:
 
 
 async def test_call_that_ignores_cancellation_is_abandoned_and_tracked_until_done(
-    blocking: Blocking, monkeypatch: pytest.MonkeyPatch
+    blocking: BlockingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The loop must never count as blocked, however slow this machine is.
     monkeypatch.setattr(event_loops, "BLOCKED_AFTER_PROBES", 1_000_000)
-    begun, over = threading.Event(), threading.Event()
+    started, over = threading.Event(), threading.Event()
 
     async def stubborn() -> None:
-        begun.set()
+        started.set()
         while not over.is_set():
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(0.01)
 
-    assignment = an_assignment("stubborn")
+    assignment = make_assignment("stubborn")
     call = asyncio.create_task(blocking.loops.run(assignment, stubborn))
-    await asyncio.to_thread(begun.wait, 60)
+    await asyncio.to_thread(started.wait, 60)
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await asyncio.wait_for(call, 10)
@@ -143,7 +143,7 @@ async def test_call_that_ignores_cancellation_is_abandoned_and_tracked_until_don
 
 
 async def test_duration_excludes_time_spent_waiting_for_other_calls(
-    blocking: Blocking, monkeypatch: pytest.MonkeyPatch
+    blocking: BlockingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = 100.0
     monkeypatch.setattr(event_loops, "perf_counter", lambda: now_s)
@@ -152,7 +152,7 @@ async def test_duration_excludes_time_spent_waiting_for_other_calls(
         nonlocal now_s
         now_s += seconds
 
-    assignments = [an_assignment(name) for name in "abc"]
+    assignments = [make_assignment(name) for name in "abc"]
     async with asyncio.TaskGroup() as group:
         for seconds, assignment in enumerate(assignments, 1):
             group.create_task(blocking.loops.run(assignment, partial(work, seconds)))

@@ -273,7 +273,7 @@ async def test_process_with_high_memory_use_is_not_reused(call: Caller) -> None:
 def test_subprocess_exits_when_worker_is_killed(tmp_path: Path) -> None:
     (tmp_path / "apart_app.py").write_text(APP)
     file = tmp_path / "pids"
-    program = f"""
+    script = f"""
 import asyncio, sys
 sys.path[:0] = {[str(Path(__file__).parents[4]), str(tmp_path)]!r}
 from tests.unit.worker.functions.test_isolated import Caller, process_state
@@ -282,7 +282,7 @@ try: import apart_app
 except SystemExit: pass
 asyncio.run(Caller(process_state.workers["apart"])("spins", file={str(file)!r}))
 """
-    worker = subprocess.Popen([sys.executable, "-c", program])
+    worker = subprocess.Popen([sys.executable, "-c", script])
     wait_until_sync(lambda: file.exists() and file.read_text())
     pids = [int(pid) for pid in file.read_text().split()]
     worker.send_signal(signal.SIGKILL)

@@ -200,22 +200,22 @@ async def test_context_variables_do_not_leak_between_calls() -> None:
 
 
 async def test_cancel_reports_running_thread_and_drops_queued_call() -> None:
-    threads, begun, gate = CallThreadPool(1), threading.Event(), threading.Event()
-    runs_on: list[Any] = []
+    threads, started, gate = CallThreadPool(1), threading.Event(), threading.Event()
+    lingering: list[Any] = []
 
     def block() -> None:
-        begun.set()
+        started.set()
         gate.wait(30)
 
-    stuck = asyncio.create_task(run_in_thread(threads, block, runs_on.append))
-    behind = asyncio.create_task(run_in_thread(threads, lambda: pytest.fail("it began"), runs_on.append))
-    await asyncio.to_thread(begun.wait, 30)
+    stuck = asyncio.create_task(run_in_thread(threads, block, lingering.append))
+    behind = asyncio.create_task(run_in_thread(threads, lambda: pytest.fail("it began"), lingering.append))
+    await asyncio.to_thread(started.wait, 30)
     for task in (stuck, behind):
         task.cancel()
         await asyncio.wait([task])
-    assert [future.running() for future in runs_on] == [True]
+    assert [future.running() for future in lingering] == [True]
     gate.set()
-    assert await run_in_thread(threads, lambda: 7, runs_on.append) == 7
+    assert await run_in_thread(threads, lambda: 7, lingering.append) == 7
     threads.shutdown()
 
 

@@ -17,17 +17,17 @@ THRESHOLDS = LoadThresholds(load_low=3.0, load_high=8.0, free_memory_low=0.08, f
 CORES = 4
 
 
-def samples(withholding: LoadThrottle, *, load: float, seconds: int, since: int = 0, **more: float) -> list[int]:
+def samples(throttle: LoadThrottle, *, load: float, seconds: int, since: int = 0, **more: float) -> list[int]:
     """Sample a host with `load` runnable threads per core once per second, and return the withheld slot counts."""
     slots, taken = int(more.get("slots", 8)), int(more.get("taken", 0))
     sample = HostSample(runnable=load * CORES + min(taken, CORES), cores=CORES, memory_free=more.get("free", 0.5))
-    return [withholding.update(sample, slots=slots, taken=taken, now_s=since + n) for n in range(1, seconds + 1)]
+    return [throttle.update(sample, slots=slots, taken=taken, now_s=since + n) for n in range(1, seconds + 1)]
 
 
 def loaded(**more: float) -> LoadThrottle:
-    withholding = LoadThrottle(lambda: THRESHOLDS)
-    assert samples(withholding, load=50, seconds=30, **more)[-1] == more.get("slots", 8)
-    return withholding
+    throttle = LoadThrottle(lambda: THRESHOLDS)
+    assert samples(throttle, load=50, seconds=30, **more)[-1] == more.get("slots", 8)
+    return throttle
 
 
 def test_no_slots_are_withheld_on_idle_host() -> None:
@@ -43,9 +43,9 @@ def test_all_slots_are_withheld_within_seconds_on_overloaded_host() -> None:
 
 
 def test_one_second_burst_withholds_no_slots() -> None:
-    withholding = LoadThrottle(lambda: THRESHOLDS)
-    samples(withholding, load=0, seconds=10)
-    assert samples(withholding, load=12, seconds=1, since=10) == [0]
+    throttle = LoadThrottle(lambda: THRESHOLDS)
+    samples(throttle, load=0, seconds=10)
+    assert samples(throttle, load=12, seconds=1, since=10) == [0]
 
 
 def test_load_from_own_tasks_is_not_counted() -> None:
@@ -72,22 +72,22 @@ def test_slots_are_restored_gradually() -> None:
 
 @given(st.floats(3.5, 7.5), st.integers(0, 2**32))
 def test_small_load_fluctuations_do_not_cause_flapping(load: float, seed: int) -> None:
-    withholding = LoadThrottle(lambda: THRESHOLDS)
-    samples(withholding, load=load, seconds=60)
+    throttle = LoadThrottle(lambda: THRESHOLDS)
+    samples(throttle, load=load, seconds=60)
     seen = []
     for n in range(300):
         swing = 1 + 0.08 * (-1 if (seed >> (n % 32)) & 1 else 1)
-        seen += samples(withholding, load=load * swing, seconds=1, since=60 + n)
+        seen += samples(throttle, load=load * swing, seconds=1, since=60 + n)
     assert seen == sorted(seen), "it may still rise to the highest of the swings, and stays there"
 
 
 @given(st.lists(st.tuples(st.floats(0, 200), st.floats(0, 1), st.integers(0, 300)), max_size=60), st.integers(1, 64))
-def test_withheld_slots_stay_in_range_and_return_to_zero(looks: list[tuple[float, float, int]], slots: int) -> None:
-    withholding = LoadThrottle(lambda: THRESHOLDS)
-    for second, (runnable, free, taken) in enumerate(looks):
+def test_withheld_slots_stay_in_range_and_return_to_zero(readings: list[tuple[float, float, int]], slots: int) -> None:
+    throttle = LoadThrottle(lambda: THRESHOLDS)
+    for second, (runnable, free, taken) in enumerate(readings):
         sample = HostSample(runnable, CORES, free)
-        assert 0 <= withholding.update(sample, slots=slots, taken=taken, now_s=second) <= slots
-    assert samples(withholding, load=0, seconds=90, since=len(looks), slots=slots)[-1] == 0
+        assert 0 <= throttle.update(sample, slots=slots, taken=taken, now_s=second) <= slots
+    assert samples(throttle, load=0, seconds=90, since=len(readings), slots=slots)[-1] == 0
 
 
 @given(st.floats(0, 20), st.floats(0, 20), st.floats(0, 1), st.floats(0, 1))
@@ -102,9 +102,9 @@ def test_no_slots_are_withheld_with_enough_memory(free: float) -> None:
 
 
 def test_load_throttling_can_be_toggled_at_runtime():
-    withholding = LoadThrottle(_build_worker_config(Settings(broker="amqp://broker"), max_slots=8).thresholds)
+    throttle = LoadThrottle(_build_worker_config(Settings(broker="amqp://broker"), max_slots=8).thresholds)
     withheld = []
     for configured in ({}, {"load_throttle": "false"}, {}):
         set_overrides(configured)
-        withheld.append(samples(withholding, load=50, seconds=30, free=0.01)[-1])
+        withheld.append(samples(throttle, load=50, seconds=30, free=0.01)[-1])
     assert withheld == [8, 0, 8]

@@ -23,7 +23,7 @@ class ChangeCounter:
         self.times += 1
 
 
-def restraint(slots: SlotPool, spool: ReportSpool, reported: ChangeCounter, memory_free: float = 0.5) -> SlotLimiter:
+def make_limiter(slots: SlotPool, spool: ReportSpool, reported: ChangeCounter, memory_free: float = 0.5) -> SlotLimiter:
     return SlotLimiter(
         slots, spool, SystemClock(), thresholds=lambda: LoadThresholds(3, 8, 0.08, 0.03),
         sample_host=lambda: HostSample(0, 2, memory_free), on_change=reported,
@@ -32,7 +32,7 @@ def restraint(slots: SlotPool, spool: ReportSpool, reported: ChangeCounter, memo
 
 async def test_limit_reduces_slots_and_clearing_it_restores_them() -> None:
     slots, reported = SlotPool(4), ChangeCounter()
-    one = restraint(slots, MemorySpool(), reported)
+    one = make_limiter(slots, MemorySpool(), reported)
     await one.apply_limit(SlotLimit(slots=1, reason="a probe"))
     assert (slots.available, one.limit, reported.times) == (1, 1, 1)
     await one.apply_limit(SlotLimit(slots=1, reason="said again"))
@@ -42,15 +42,15 @@ async def test_limit_reduces_slots_and_clearing_it_restores_them() -> None:
 
 
 async def test_limit_survives_worker_restart(tmp_path: Path) -> None:
-    await restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter()).apply_limit(
+    await make_limiter(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter()).apply_limit(
         SlotLimit(slots=0, reason="drained")
     )
     slots = SlotPool(4)
-    again = restraint(slots, DirectorySpool(tmp_path), ChangeCounter())
+    again = make_limiter(slots, DirectorySpool(tmp_path), ChangeCounter())
     await again.load()
     assert (slots.available, again.limit) == (0, 0)
     await again.apply_limit(SlotLimit())
-    third = restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter())
+    third = make_limiter(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter())
     await third.load()
     assert third.limit is None
 
@@ -58,14 +58,14 @@ async def test_limit_survives_worker_restart(tmp_path: Path) -> None:
 async def test_unreadable_limit_file_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "limit").mkdir()
     (tmp_path / "limit" / "limit.json").write_text("{")
-    one = restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter())
+    one = make_limiter(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter())
     await one.load()
     assert one.limit is None
 
 
 async def test_stricter_of_load_throttle_and_limit_applies(tmp_path: Path) -> None:
     slots, reported = SlotPool(4), ChangeCounter()
-    one = restraint(slots, DirectorySpool(tmp_path), reported, memory_free=0.01)
+    one = make_limiter(slots, DirectorySpool(tmp_path), reported, memory_free=0.01)
     one.sample_load()
     assert (slots.available, one.withheld_by_load, reported.times) == (0, 4, 1)
     await one.apply_limit(SlotLimit(slots=3))

@@ -31,10 +31,10 @@ def pool(**reported: str) -> FakeMembership:
     return FakeMembership([Member("hare", MemberStatus.ALIVE, tags=reported)], local_name="hare")
 
 
-async def shines(gossip: FakeMembership, good: Callable[[dict[str, str]], object], **more: object) -> None:
+async def publish_until(gossip: FakeMembership, condition: Callable[[dict[str, str]], object], **more: object) -> None:
     tag_publisher = asyncio.create_task(TagPublisher(gossip, NAME, lambda: TAG, **more).run())
     try:
-        await wait_until(gossip.get_local_tags, lambda reported: good(dict(reported)))
+        await wait_until(gossip.get_local_tags, lambda reported: condition(dict(reported)))
     finally:
         tag_publisher.cancel()
         with suppress(asyncio.CancelledError):
@@ -43,7 +43,7 @@ async def shines(gossip: FakeMembership, good: Callable[[dict[str, str]], object
 
 async def test_tag_is_published_while_running_and_removed_on_stop() -> None:
     gossip, names = pool(), []
-    await shines(
+    await publish_until(
         gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG), on_member_name=names.append
     )
     assert dict(await gossip.get_local_tags()) == {}
@@ -60,20 +60,20 @@ async def test_tag_lost_by_agent_is_published_again() -> None:
             return False
         return bool(lost) and "w:job-a" in reported
 
-    await shines(gossip, lose)
+    await publish_until(gossip, lose)
 
 
 async def test_short_tag_is_used_if_full_tag_does_not_fit() -> None:
     gossip = pool(other="x" * 470)
     with capture_logs() as logs:
-        await shines(gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG, short=True))
+        await publish_until(gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG, short=True))
     assert "short gossip tag" in str(logs)
 
 
 async def test_tag_that_does_not_fit_is_logged_once() -> None:
     gossip, polls = pool(other="x" * 490), []
     with capture_logs() as logs:
-        await shines(gossip, lambda _: polls.append(1) or len(polls) > 30)
+        await publish_until(gossip, lambda _: polls.append(1) or len(polls) > 30)
     text = [line for line in logs if "would exceed 512 bytes" in line["event"]]
     assert len(text) == 1
     assert text[0]["worker"] == NAME

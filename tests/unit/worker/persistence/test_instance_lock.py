@@ -16,19 +16,19 @@ from warrener.worker.persistence.instances import hold_instance_lock
 
 
 async def test_second_instance_starts_after_first_releases_lock(tmp_path: Path) -> None:
-    begun = asyncio.Event()
+    started = asyncio.Event()
 
     async def second() -> None:
         async with hold_instance_lock(tmp_path / "w", "w"):
-            begun.set()
+            started.set()
 
     with capture_logs() as logs:
         async with asyncio.TaskGroup() as tasks:
             async with hold_instance_lock(tmp_path / "w", "w"):
                 tasks.create_task(second())
                 await wait_until(lambda: logs)
-                assert not begun.is_set()
-            await asyncio.wait_for(begun.wait(), 5)
+                assert not started.is_set()
+            await asyncio.wait_for(started.wait(), 5)
     (text,) = logs
     assert "set a different WARRENER_WORKER for one of them" in text["event"]
 
@@ -47,18 +47,18 @@ async def test_process_forked_by_function_does_not_keep_lock(tmp_path: Path) -> 
 
 async def test_log_names_non_worker_process_that_holds_lock(tmp_path: Path) -> None:
     # The kernel truncates process names to 15 bytes, which splits the last character of this name.
-    program = tmp_path / "auswertung-groß"
-    program.symlink_to(str(shutil.which("flock")))
+    executable = tmp_path / "auswertung-groß"
+    executable.symlink_to(str(shutil.which("flock")))
     async with hold_instance_lock(tmp_path / "w", "w"):
         pass
-    holder = subprocess.Popen([program, tmp_path / "w" / "lock", "sh", "-c", "echo; read _"],
+    holder = subprocess.Popen([executable, tmp_path / "w" / "lock", "sh", "-c", "echo; read _"],
                               stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # fmt: skip
     with holder, capture_logs() as logs:
         assert holder.stdout is not None
         assert holder.stdin is not None
         holder.stdout.readline()
         async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
-            waiting = tasks.create_task(_live(tmp_path / "w"))
+            waiting = tasks.create_task(_acquire_and_release(tmp_path / "w"))
             await wait_until(lambda: logs)
             assert not waiting.done()
             holder.stdin.close()
@@ -66,7 +66,7 @@ async def test_log_names_non_worker_process_that_holds_lock(tmp_path: Path) -> N
     assert text["process"] == f"{holder.pid} (auswertung-gro\N{REPLACEMENT CHARACTER})"
 
 
-async def _live(directory: Path) -> None:
+async def _acquire_and_release(directory: Path) -> None:
     async with hold_instance_lock(directory, "w"):
         pass
 

@@ -24,10 +24,10 @@ def spool(request: pytest.FixtureRequest, tmp_path: Path) -> ReportSpool:
 
 
 async def start_instance(spool: ReportSpool, instance_id: str) -> InstanceHistory:
-    who = WorkerIdentity(
+    identity = WorkerIdentity(
         WorkerName("job-a"), InstanceId(instance_id), TaskKind.JOB, (), SiteLayout("s", Path("/nowhere")), 1, "h"
     )
-    instances = InstanceHistory(who, spool)
+    instances = InstanceHistory(identity, spool)
     await instances.load()
     return instances
 

@@ -38,18 +38,18 @@ def work(n: int = 0, name: str = "a") -> ActiveAttempt:
 
 
 def open_over(memory: bytearray) -> AttemptJournal:
-    notes = AttemptJournal()
-    notes.open(memory)
-    return notes
+    journal = AttemptJournal()
+    journal.open(memory)
+    return journal
 
 
 def test_unfinished_attempts_are_listed_as_interrupted() -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
-    notes = open_over(memory)
-    works = [work(n, f"task {n}") for n in range(3)]
-    for one in works:
-        notes.add(one)
-    notes.remove(works[1])
+    journal = open_over(memory)
+    attempts = [work(n, f"task {n}") for n in range(3)]
+    for one in attempts:
+        journal.add(one)
+    journal.remove(attempts[1])
     left = open_over(memory).interrupted
     assert sorted((one.instance.n, one.task_name, one.instance.instance_id) for one in left) == [
         (0, "task 0", "b1"),
@@ -72,9 +72,9 @@ def test_interrupted_attempts_are_reported_over_several_heartbeats() -> None:
     async def main() -> None:
         owner, spool = FakeScheduler(), MemorySpool()
         await owner.listen()
-        notes = open_over(spool.journal)
+        journal = open_over(spool.journal)
         for n in range(250):
-            notes.add(work(n))
+            journal.add(work(n))
         reported: set[int] = set()
         async with (
             asyncio.timeout(300),
@@ -89,13 +89,13 @@ def test_interrupted_attempts_are_reported_over_several_heartbeats() -> None:
 
 def test_attempts_beyond_journal_capacity_are_not_recorded() -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
-    notes = open_over(memory)
-    works = [work(n) for n in range(MAX_JOURNAL_ENTRIES + 10)]
-    for one in works:
-        notes.add(one)
+    journal = open_over(memory)
+    attempts = [work(n) for n in range(MAX_JOURNAL_ENTRIES + 10)]
+    for one in attempts:
+        journal.add(one)
     assert len(open_over(memory).interrupted) == MAX_JOURNAL_ENTRIES
-    for one in works:
-        notes.remove(one)
+    for one in attempts:
+        journal.remove(one)
     assert open_over(memory).interrupted == []
 
 
@@ -108,17 +108,17 @@ def test_any_task_name_fits_in_entry(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "note", [b"\xff" * JOURNAL_ENTRY_BYTES, b"b1 " + b"0" * 16 + b" 0", b"b1 " + b"0" * 16 + b" x 1 y z"]
+    "entry", [b"\xff" * JOURNAL_ENTRY_BYTES, b"b1 " + b"0" * 16 + b" 0", b"b1 " + b"0" * 16 + b" x 1 y z"]
 )
-def test_truncated_entry_is_ignored(note: bytes) -> None:
+def test_truncated_entry_is_ignored(entry: bytes) -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
-    memory[: len(note)] = note
+    memory[: len(entry)] = entry
     assert open_over(memory).interrupted == []
 
 
 @pytest.mark.parametrize("end", ["os._exit(3)", f"os.kill(os.getpid(), {int(signal.SIGKILL)})"])
 def test_entries_survive_abrupt_process_exit(tmp_path: Path, end: str) -> None:
-    program = f"""
+    script = f"""
 import os, sys
 sys.path[:0] = {[str(Path(__file__).parents[4])]!r}
 from pathlib import Path
@@ -128,14 +128,14 @@ journal.open(open_journal(Path({str(tmp_path)!r})))
 journal.add(work(7, "the culprit"))
 {end}
 """
-    assert subprocess.run([sys.executable, "-c", program], check=False, env=dict(os.environ)).returncode in (3, -9)
+    assert subprocess.run([sys.executable, "-c", script], check=False, env=dict(os.environ)).returncode in (3, -9)
     assert [one.task_name for one in read_interrupted_attempts(tmp_path)] == ["the culprit"]
 
 
 def test_corrupt_journal_file_is_reused(tmp_path: Path) -> None:
     get_journal_path(tmp_path).write_bytes(b"rubbish")
-    notes = AttemptJournal()
-    notes.open(open_journal(tmp_path))
-    assert notes.interrupted == []
-    notes.add(work())
+    journal = AttemptJournal()
+    journal.open(open_journal(tmp_path))
+    assert journal.interrupted == []
+    journal.add(work())
     assert len(read_interrupted_attempts(tmp_path)) == 1

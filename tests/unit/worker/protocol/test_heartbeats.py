@@ -31,7 +31,7 @@ from warrener.worker.executor import Assignment
 from warrener.worker.protocol import heartbeats
 from warrener.worker.protocol.leases import LeaseTracker
 
-BEFORE, TOKEN = InstanceId("b" * 16), "a" * 32
+PREVIOUS_INSTANCE, TOKEN = InstanceId("b" * 16), "a" * 32
 
 
 @pytest.mark.parametrize(
@@ -39,11 +39,13 @@ BEFORE, TOKEN = InstanceId("b" * 16), "a" * 32
     [None, ProgressReport(fraction=1 / 3, message="\x01" * MAX_MESSAGE_LENGTH, remaining_s=1 / 3, is_waiting=True)],
 )
 def test_full_heartbeat_stays_within_size_limit(progress: ProgressReport | None) -> None:
-    held = HeldAttempt(run="0" * 16, n=MAX_INT32, attempt=MAX_INT32, token=TOKEN, instance_id=BEFORE, progress=progress)
+    held = HeldAttempt(
+        run="0" * 16, n=MAX_INT32, attempt=MAX_INT32, token=TOKEN, instance_id=PREVIOUS_INSTANCE, progress=progress
+    )
     some = next(heartbeats._split_into_batches([held] * 10_000))
     beat = Heartbeat(
         worker="w",
-        instance_id=BEFORE,
+        instance_id=PREVIOUS_INSTANCE,
         seq=1,
         task_kind=TaskKind.JOB,
         site="s",
@@ -56,30 +58,32 @@ def test_full_heartbeat_stays_within_size_limit(progress: ProgressReport | None)
     assert len(encode(beat)) < Heartbeat.MAX_BYTES - 100_000
 
 
-def adopting(owner: FakeScheduler, number: int) -> ScriptedExecutor:
+def make_recovering_executor(owner: FakeScheduler, number: int) -> ScriptedExecutor:
     """Return an executor that recovers `number` jobs of the previous worker instance, each with a progress message."""
     executor = ScriptedExecutor()
     for n in range(number):
         executor.actions[n] = run_forever
         executor.recoverable.append(
-            Assignment(owner.make_dispatch(n, on_lost="hold"), SITE, TOKEN, BEFORE, None, discard_log)
+            Assignment(owner.make_dispatch(n, on_lost="hold"), SITE, TOKEN, PREVIOUS_INSTANCE, None, discard_log)
         )
         executor.recoverable[-1].progress = ProgressPoint(None, "in the queue", 0.0)
     return executor
 
 
-@pytest.mark.parametrize(("number", "is_told"), [(2, True), (16, True), (17, False)])
+@pytest.mark.parametrize(("number", "is_reported"), [(2, True), (16, True), (17, False)])
 def test_ended_instance_is_reported_only_with_all_its_recovered_attempts(
-    monkeypatch: pytest.MonkeyPatch, number: int, is_told: bool
+    monkeypatch: pytest.MonkeyPatch, number: int, is_reported: bool
 ) -> None:
     monkeypatch.setattr(heartbeats, "MAX_ATTEMPTS_PER_HEARTBEAT", 16)
 
     async def main() -> None:
         owner, spool = await start_fake_scheduler(), MemorySpool()
-        await spool.save_instance(EndedInstance(run=owner.run, n=0, attempt=1, instance_id=BEFORE, token=TOKEN))
-        async with WorkerHarness(owner, adopting(owner, number), SITE, spool=spool):
+        await spool.save_instance(
+            EndedInstance(run=owner.run, n=0, attempt=1, instance_id=PREVIOUS_INSTANCE, token=TOKEN)
+        )
+        async with WorkerHarness(owner, make_recovering_executor(owner, number), SITE, spool=spool):
             beats = [await owner.next_heartbeat() for _ in range(20)]
-        assert {len(beat.attempts) for beat in beats if beat.ended_instances} == ({number} if is_told else set())
+        assert {len(beat.attempts) for beat in beats if beat.ended_instances} == ({number} if is_reported else set())
         assert {beat.attempt_count for beat in beats} == {number}
         assert {held.n for beat in beats for held in beat.attempts if held.progress} == set(range(number))
 

@@ -16,7 +16,7 @@ from warrener.worker.executor import Assignment
 from warrener.worker.models import ActiveAttempt
 from warrener.worker.protocol.log_sender import LogSender
 
-NOBODY: Any = None
+UNUSED: Any = None
 
 
 @pytest.mark.parametrize(("turns", "pieces"), [(100, 200), (20_000, 4)])
@@ -24,12 +24,12 @@ def test_heavily_interleaved_streams_are_merged_into_few_chunks(turns: int, piec
     dispatch = Dispatch(run="0" * 16, n=0, attempt=1, task_name="a", workflow="w", task_kind=TaskKind.JOB, body={})
     assignment = Assignment(dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
     work = ActiveAttempt(assignment, AttemptRef(RunId("0" * 16), 0, 1), 0.0, claimed=True)
-    printer = LogSender(NOBODY)
-    printer.attach(work)
+    sender = LogSender(UNUSED)
+    sender.attach(work)
     for _ in range(turns):
         assignment.log("stdout", "o")
         assignment.log("stderr", "e")
-    chunks = printer.finish(work)
+    chunks = sender.finish(work)
     assert len(chunks) == pieces
-    for stream, notification in (("stdout", "o"), ("stderr", "e")):
-        assert "".join(chunk.text for chunk in chunks if chunk.stream == stream) == notification * turns
+    for stream, character in (("stdout", "o"), ("stderr", "e")):
+        assert "".join(chunk.text for chunk in chunks if chunk.stream == stream) == character * turns

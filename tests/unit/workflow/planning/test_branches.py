@@ -86,18 +86,18 @@ def test_condition_true_at_submission_is_resolved_immediately() -> None:
         "when": "params.items | length > 0",
     }
     assert not plan({"a": first}, items=[7]).tasks[0].is_unresolved
-    packed = plan({"a": first}, items=[]).tasks[0]  # The template that the condition guards is not rendered.
-    assert packed.is_unresolved
-    assert not evaluate_when(packed.spec, {}, eval_budget=EvaluationBudget())
+    unresolved = plan({"a": first}, items=[]).tasks[0]  # The template that the condition guards is not rendered.
+    assert unresolved.is_unresolved
+    assert not evaluate_when(unresolved.spec, {}, eval_budget=EvaluationBudget())
 
 
 def test_condition_that_cannot_be_evaluated_fails_task_instead_of_skipping() -> None:
     task = {**CALL, "needs": ["a"], "when": "tasks.a.output.n > 0"}
-    packed = plan({"a": CALL, "b": task}).tasks[1].spec
-    assert evaluate_when(packed, {"a": {"state": "succeeded", "output": {"n": 1}}}, eval_budget=EvaluationBudget())
+    unresolved = plan({"a": CALL, "b": task}).tasks[1].spec
+    assert evaluate_when(unresolved, {"a": {"state": "succeeded", "output": {"n": 1}}}, eval_budget=EvaluationBudget())
     for end in ({"state": "succeeded", "output": {}}, {"state": "skipped"}):
         with pytest.raises(TaskFailedError, match="task 'b', when: "):
-            evaluate_when(packed, {"a": end}, eval_budget=EvaluationBudget())
+            evaluate_when(unresolved, {"a": end}, eval_budget=EvaluationBudget())
 
 
 @pytest.mark.parametrize(("n", "case"), [(1, "one"), (2, "two"), (3, "many"), ("2", "two"), (2.0, "many")])
@@ -125,8 +125,8 @@ def test_order_of_switch_conditions_affects_digest() -> None:
     cases = {"params.n > 10": "large", "params.n > 5": "middle"}
     one, other = (
         WorkflowDefinition.parse(
-            {"workflow": "w", "params": {"n": 1}, "tasks": {"s": {"switch": {"cases": dict(dispatch)}}}}
+            {"workflow": "w", "params": {"n": 1}, "tasks": {"s": {"switch": {"cases": dict(items)}}}}
         )
-        for dispatch in (cases.items(), reversed(cases.items()))
+        for items in (cases.items(), reversed(cases.items()))
     )
     assert one.digest != other.digest

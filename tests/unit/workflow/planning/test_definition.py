@@ -393,13 +393,13 @@ def test_planning_time_is_linear_in_workflow_size(make):
 
 
 @pytest.mark.parametrize(
-    ("poll", "p", "q"),
+    ("comparison", "p", "q"),
     [("params.p in params.q", "a" * 200_000, "b" * 400_000), ("params.p == params.q", [1] * 90_000, [1] * 90_000)],
     ids=["texts", "lists"],
 )
-def test_template_comparison_work_is_limited(poll, p, q):
-    polls = f"{{{{ [{', '.join([poll] * 60)}] | length }}}}"
-    definition = workflow({"t": {"call": {"function": "a.b", "args": {"x": polls}}}}, params={"p": p, "q": q})
+def test_template_comparison_work_is_limited(comparison, p, q):
+    template = f"{{{{ [{', '.join([comparison] * 60)}] | length }}}}"
+    definition = workflow({"t": {"call": {"function": "a.b", "args": {"x": template}}}}, params={"p": p, "q": q})
 
     with pytest.raises(InvalidWorkflowError, match="may scan at most"):
         WorkflowDefinition.parse(definition).plan({}, run=RUN)
@@ -579,8 +579,8 @@ def test_cycle_is_reported_if_and_only_if_one_exists(graph):
     count, edges = graph
     try:
         WorkflowDefinition.parse(workflow(as_tasks(count, edges)))
-    except InvalidWorkflowError as refused:
-        displayed = refused.problems[0].split("cycle: ")[1].split(";")[0].split(" → ")
+    except InvalidWorkflowError as error:
+        displayed = error.problems[0].split("cycle: ")[1].split(";")[0].split(" → ")
         steps = [int(name[1:]) for name in displayed]
         assert steps[0] == steps[-1]
         assert set(pairwise(steps)) <= edges
@@ -819,9 +819,9 @@ def test_parameter_dependent_values_are_not_static_problems() -> None:
 
 def test_invalid_sub_workflow_is_not_reported_as_missing() -> None:
     inner = {"sub": {"tasks": {"q": {"approve": True}}}}
-    with pytest.raises(InvalidWorkflowError) as refusal:
+    with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"one": {"workflow": "sub"}}})
-    above, within = refusal.value.problems
+    above, within = caught.value.problems
     assert above == "tasks.one.workflow: the sub-workflow sub is invalid; see the other errors"
     assert "put approve on the task that has to wait" in within
 

@@ -101,30 +101,30 @@ def test_readers_of_same_file_are_not_compared_pairwise() -> None:
     assert not is_superlinear(compare, 1_000, 4_000)
 
 
-def brings(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
+def job_with_file(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
     return {"job": {"argv": ["true"], "files": {name: content}}, **fields}
 
 
 @pytest.mark.parametrize("other", [
-    brings("b"), brings("b", "./run.sh"), brings("b", when="params.p == 'x'"), writes("run.sh"),
-    brings("b", needs=["a", "c"], join="any"),
+    job_with_file("b"), job_with_file("b", "./run.sh"), job_with_file("b", when="params.p == 'x'"), writes("run.sh"),
+    job_with_file("b", needs=["a", "c"], join="any"),
 ])  # fmt: skip
 def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -> None:
-    (description,) = problems({"a": brings("a"), "b": other, "c": job()})
+    (description,) = problems({"a": job_with_file("a"), "b": other, "c": job()})
     assert "'b' may write a different run.sh" in description
 
 
 @pytest.mark.parametrize("other", [
-    brings("a"), brings("b", "other.sh"), brings("b", needs=["c"]),
+    job_with_file("a"), job_with_file("b", "other.sh"), job_with_file("b", needs=["c"]),
     {"job": {"argv": ["true"], "files": {"run.sh": "b"}, "outputs": ["x"]}},
 ])  # fmt: skip
 def test_files_that_cannot_conflict_are_accepted(other: dict[str, Any]) -> None:
-    assert not problems({"a": brings("a"), "b": other, "c": job(needs=["a"])})
+    assert not problems({"a": job_with_file("a"), "b": other, "c": job(needs=["a"])})
 
 
 def test_conflicting_files_are_rejected_when_the_analysis_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_conflicts, "_MAX_SEARCH_STEPS", 0)
-    assert problems({"a": brings("a"), "b": brings("b")})
+    assert problems({"a": job_with_file("a"), "b": job_with_file("b")})
 
 
 def test_two_spellings_of_one_file_in_a_job_are_rejected() -> None:

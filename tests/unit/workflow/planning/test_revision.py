@@ -15,41 +15,41 @@ ADDS = {**CALL, "generates_tasks": True}
 WAITS = {**CALL, "needs": [{"task": "a", "with_generated": True}]}
 FILE: dict[str, Any] = {"workflow": "w", "tasks": {"a": ADDS, "b": WAITS}}
 MORE = {"tasks": {"x": ADDS, "inner": {"workflow": "part"}}, "workflows": {"part": {"tasks": {"go": CALL}}}}
-GROWN = add_all_generated_tasks(FILE, {"a": MORE, "x": {"tasks": {"y": CALL}}})
+EXPANDED = add_all_generated_tasks(FILE, {"a": MORE, "x": {"tasks": {"y": CALL}}})
 
 
-@pytest.mark.parametrize("mended", [FILE, GROWN])
-def test_revised_definition_keeps_generated_tasks_and_workflows(mended: dict[str, Any]) -> None:
-    assert restore_generated_tasks(mended, GROWN) == GROWN
-    assert WorkflowDefinition.parse(GROWN).task_names == ("a", "b", "x", "inner", "y")
+@pytest.mark.parametrize("revised", [FILE, EXPANDED])
+def test_revised_definition_keeps_generated_tasks_and_workflows(revised: dict[str, Any]) -> None:
+    assert restore_generated_tasks(revised, EXPANDED) == EXPANDED
+    assert WorkflowDefinition.parse(EXPANDED).task_names == ("a", "b", "x", "inner", "y")
 
 
 def test_generated_tasks_are_removed_with_their_generator() -> None:
-    mended = {**FILE, "tasks": {"a": CALL}}
-    assert restore_generated_tasks(mended, GROWN) == mended
-    assert add_generated_tasks(GROWN, "a", {"tasks": {}})["tasks"] == FILE["tasks"]
+    revised = {**FILE, "tasks": {"a": CALL}}
+    assert restore_generated_tasks(revised, EXPANDED) == revised
+    assert add_generated_tasks(EXPANDED, "a", {"tasks": {}})["tasks"] == FILE["tasks"]
 
 
 def test_declared_task_overrides_generated_task_of_same_name() -> None:
-    assert restore_generated_tasks({**FILE, "tasks": {"a": ADDS, "x": CALL}}, GROWN)["tasks"]["x"] == CALL
+    assert restore_generated_tasks({**FILE, "tasks": {"a": ADDS, "x": CALL}}, EXPANDED)["tasks"]["x"] == CALL
 
 
 def test_rerun_generator_replaces_only_its_own_workflows() -> None:
     other = {"tasks": {"z": {"workflow": "part"}}, "workflows": {"part": {"tasks": {"stay": CALL}}}}
-    assert add_generated_tasks(GROWN, "a", other)["workflows"] == other["workflows"]
+    assert add_generated_tasks(EXPANDED, "a", other)["workflows"] == other["workflows"]
     with pytest.raises(InvalidWorkflowError, match="part: the run already uses this name"):
-        add_generated_tasks(GROWN, "x", other)
+        add_generated_tasks(EXPANDED, "x", other)
 
 
 def test_name_conflict_error_names_generator_of_existing_task() -> None:
     with pytest.raises(InvalidWorkflowError, match="inner: 'a' has already added a task with this name"):
-        add_generated_tasks(GROWN, "x", {"tasks": {"inner": CALL}})
+        add_generated_tasks(EXPANDED, "x", {"tasks": {"inner": CALL}})
 
 
 @pytest.mark.parametrize("wrong", [3, {"needs": 3}, {"generated_by": []}])
 def test_invalid_task_in_revised_definition_is_reported_normally(wrong: Any) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.b"):
-        WorkflowDefinition.parse(restore_generated_tasks({**FILE, "tasks": {"a": ADDS, "b": wrong}}, GROWN))
+        WorkflowDefinition.parse(restore_generated_tasks({**FILE, "tasks": {"a": ADDS, "b": wrong}}, EXPANDED))
 
 
 def test_number_of_dependencies_on_generated_tasks_is_limited() -> None:

@@ -44,7 +44,7 @@ TOPS = [
     "defaults: {timeout: 1m, retry: {grow: {timeout: 2x, memory: [4GiB, 16GiB], max: {timeout: 4h, memory: 8GiB}}}}",
     "defaults: {timeout: 1m, retry: {grow: {timeout: [5m, 2h], max: 1h}, change: {}}}",
 ]  # fmt: skip
-RIGHT = [
+VALID = [
     f"workflow: w\nparams: {{p: x, q: {{type: list, required: false}}, r: null, s: {{default: 1}},"
     f" n: {{min: 1, max: 2.5, choices: [1, 2]}}, t: {{pattern: a, default: a}}, u: {{type: url}}}}\n{top}\n"
     f"tasks:\n  t: {{{kind}: {section}, priority: 0, start_timeout: 5m, deadline: 10}}\n"
@@ -52,7 +52,7 @@ RIGHT = [
     for kind, sections in SECTIONS.items()
     for section in sections
 ]
-WRONG = [
+INVALID = [
     "tasks: {t: {job: {argv: [a]}}}",
     "workflow: W\ntasks: {t: {job: {argv: [a]}}}",
     "workflow: w\ntasks: {}",
@@ -92,14 +92,14 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize("text", RIGHT)
+@pytest.mark.parametrize("text", VALID)
 def test_valid_workflow_matches_schema(text):
     value, _ = parse_yaml(text, "x")
     WorkflowDefinition.parse(value)
     VALIDATOR.validate(value)
 
 
-@pytest.mark.parametrize("text", WRONG)
+@pytest.mark.parametrize("text", INVALID)
 def test_invalid_workflow_is_rejected_by_schema_and_parser(text):
     value, _ = parse_yaml(text, "x")
     assert not VALIDATOR.is_valid(value)

@@ -27,14 +27,14 @@ def parse(spec, tasks=None):
     return WorkflowDefinition.parse({"workflow": "w", "params": {"x": spec}, "tasks": tasks or ECHO_TASKS})
 
 
-def refusal_of(spec, value):
+def get_value_error(spec, value):
     with pytest.raises(InvalidWorkflowError) as caught:
         parse(spec).plan({"x": value}, run=RUN)
     (problem,) = caught.value.problems
     return problem
 
 
-def definition_refusal(spec, tasks=None):
+def get_definition_error(spec, tasks=None):
     with pytest.raises(InvalidWorkflowError) as caught:
         parse(spec, tasks)
     (problem,) = caught.value.problems
@@ -74,18 +74,18 @@ def definition_refusal(spec, tasks=None):
 )  # fmt: skip
 def test_values_and_defaults_must_satisfy_constraints(spec, right, wrong, description):
     assert parse(spec).plan({"x": right}, run=RUN).params == {"x": right}
-    assert refusal_of(spec, wrong).startswith("params.x: ")
-    assert description in refusal_of(spec, wrong)
-    assert "params.x.default: " in definition_refusal({**spec, "default": wrong})
+    assert get_value_error(spec, wrong).startswith("params.x: ")
+    assert description in get_value_error(spec, wrong)
+    assert "params.x.default: " in get_definition_error({**spec, "default": wrong})
     assert parse({**spec, "default": right}).plan({}, run=RUN).params == {"x": right}
 
 
 def test_error_never_contains_secret_value():
-    assert "hunter2" not in refusal_of({"type": "secret"}, "hunter2")
-    assert "hunter2" not in refusal_of({"type": "secret"}, ["hunter2"])
-    assert "1234" not in refusal_of({"type": "secret"}, 1234)
-    assert "hunter2" not in refusal_of({"type": "url"}, "https://ana:hunter2@[host/")
-    assert "hunter2" not in refusal_of({"type": "url"}, "https://ana:hunter2@h/")
+    assert "hunter2" not in get_value_error({"type": "secret"}, "hunter2")
+    assert "hunter2" not in get_value_error({"type": "secret"}, ["hunter2"])
+    assert "1234" not in get_value_error({"type": "secret"}, 1234)
+    assert "hunter2" not in get_value_error({"type": "url"}, "https://ana:hunter2@[host/")
+    assert "hunter2" not in get_value_error({"type": "url"}, "https://ana:hunter2@h/")
 
 
 def test_optional_parameter_may_be_null():
@@ -112,7 +112,7 @@ def test_optional_parameter_may_be_null():
     ],
 )  # fmt: skip
 def test_invalid_constraints_are_rejected(spec, description):
-    assert description in definition_refusal(spec)
+    assert description in get_definition_error(spec)
 
 
 def test_ambiguous_number_in_choices_is_rejected():
@@ -130,7 +130,7 @@ def test_secret_parameter_is_allowed_only_as_whole_job_env_value():
     ):
         assert (
             "params.x is a secret, which can be used only as a whole value in the env of a job"
-            in definition_refusal({"type": "secret"}, {"t": {"job": wrong}})
+            in get_definition_error({"type": "secret"}, {"t": {"job": wrong}})
         )
 
 

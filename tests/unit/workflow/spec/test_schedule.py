@@ -56,9 +56,9 @@ DAILY = {"cron": "@daily"}
 )
 def test_invalid_schedule_is_rejected(schedule: Any, description: str) -> None:
     top = {"params": {"day": {"type": "string"}}, "calendars": {"holidays": ["2026-12-25"]}, "schedule": schedule}
-    with pytest.raises(InvalidWorkflowError) as refusal:
+    with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": job()}, **top})
-    assert description in str(refusal.value)
+    assert description in str(caught.value)
 
 
 def test_sub_workflow_cannot_have_schedule() -> None:

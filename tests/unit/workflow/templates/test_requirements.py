@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from warrener.workflow.templates.requirements import parse_requirement
 
-HAS = {
+ATTRIBUTES = {
     "memory": 64 * 1024**3,
     "gpu.count": 2,
     "site": "east",
@@ -63,8 +63,8 @@ HAS = {
     ],
 )
 def test_requirement_evaluates_to_true_false_or_unknown(text: str, truth: bool | None) -> None:
-    assert parse_requirement(text).evaluate(HAS) is truth
-    assert parse_requirement(text).matches(HAS) == bool(truth)
+    assert parse_requirement(text).evaluate(ATTRIBUTES) is truth
+    assert parse_requirement(text).matches(ATTRIBUTES) == bool(truth)
 
 
 @pytest.mark.parametrize(
@@ -102,4 +102,4 @@ def test_any_text_is_rejected_or_can_be_evaluated(words: list[str]) -> None:
         found = parse_requirement(" ".join(words))
     except ValueError:
         return
-    assert found.evaluate(HAS) in (True, False, None)
+    assert found.evaluate(ATTRIBUTES) in (True, False, None)

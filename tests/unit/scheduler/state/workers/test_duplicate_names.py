@@ -62,12 +62,12 @@ def test_forged_instance_without_attempts_evicts_no_worker(harness: SchedulerHar
 def test_late_heartbeats_of_restarted_worker_are_not_a_duplicate(harness: SchedulerHarness, first: FakeWorker) -> None:
     late = [first.heartbeat() for _ in range(5)]
     del harness.workers["job-a"]  # The old instance has exited, so it no longer responds.
-    again = FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
+    restarted = FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     for old in late:
-        harness.deliver(again.heartbeat(), old)
+        harness.deliver(restarted.heartbeat(), old)
     for _ in range(5):
         harness.advance(seconds=10)
-        harness.deliver(again.heartbeat())
+        harness.deliver(restarted.heartbeat())
     assert (list_alert_texts(harness), harness.evicted_instances) == ([], [])
 
 

@@ -35,27 +35,27 @@ TASK = TaskRow(
 
 
 def test_host_is_blamed_only_if_another_succeeded_and_no_other_failed() -> None:
-    troubles = HostFailureHistory()
-    assert not troubles.record_failure(TASK, "a", NOW), "nobody could"
-    troubles.record_success("stage", "b", NOW)
-    assert troubles.record_failure(TASK, "a", NOW)
-    assert not troubles.record_failure(TASK, "c", NOW), "a failed too"
-    assert not troubles.record_failure(TASK, "c", NOW + FAILURE_WINDOW), "that somebody could is long ago"
+    history = HostFailureHistory()
+    assert not history.record_failure(TASK, "a", NOW), "nobody could"
+    history.record_success("stage", "b", NOW)
+    assert history.record_failure(TASK, "a", NOW)
+    assert not history.record_failure(TASK, "c", NOW), "a failed too"
+    assert not history.record_failure(TASK, "c", NOW + FAILURE_WINDOW), "that somebody could is long ago"
 
 
 def test_short_lived_hosts_are_forgotten() -> None:
-    troubles = HostFailureHistory()
+    history = HostFailureHistory()
     for n in range(100):
         now = NOW + n * timedelta(minutes=1)
-        troubles.record_success("stage", f"container-{n}", now)
-        troubles.record_failure(TASK, f"container-{n}", now)
+        history.record_success("stage", f"container-{n}", now)
+        history.record_failure(TASK, f"container-{n}", now)
     stored = FAILURE_WINDOW / timedelta(minutes=1)
-    assert len(troubles._succeeded_at) == len(troubles._failed["w", "a"]) == stored
+    assert len(history._succeeded_at) == len(history._failed["w", "a"]) == stored
 
 
 def test_host_that_keeps_reporting_is_remembered() -> None:
-    troubles = HostFailureHistory()
+    history = HostFailureHistory()
     for n in range(100):
-        troubles.record_success("stage", "b", NOW + n * timedelta(minutes=1))
-        troubles.record_success("env", "c", NOW + n * timedelta(minutes=1))
-    assert list(troubles._succeeded_at) == [("stage", "b"), ("env", "c")]
+        history.record_success("stage", "b", NOW + n * timedelta(minutes=1))
+        history.record_success("env", "c", NOW + n * timedelta(minutes=1))
+    assert list(history._succeeded_at) == [("stage", "b"), ("env", "c")]

@@ -16,12 +16,12 @@ NOW = datetime(2026, 3, 1, tzinfo=UTC)
 LATER = NOW + timedelta(seconds=1)
 
 
-def beat(name: str = "w", kind: TaskKind = TaskKind.JOB, **more: Any) -> Heartbeat:
+def make_heartbeat(name: str = "w", kind: TaskKind = TaskKind.JOB, **more: Any) -> Heartbeat:
     fields = {"instance_id": "b1", "seq": 1, "site": "local", "host": "h", "member": "m", "slots": 4, "free": 4}
     return Heartbeat(worker=name, task_kind=kind, **{**fields, **more})
 
 
-def seen(status: Any, *, full: bool = False, name: str = "m") -> MembershipUpdate:
+def make_membership_update(status: Any, *, full: bool = False, name: str = "m") -> MembershipUpdate:
     return MembershipUpdate(members=[MemberInfo(name=name, status=status)], is_snapshot=full)
 
 
@@ -32,12 +32,12 @@ def names(fleet: WorkerRegistry, task_queue: str = "job", now: datetime = NOW) -
 @pytest.fixture
 def fleet() -> WorkerRegistry:
     fleet = WorkerRegistry()
-    fleet.record_heartbeat(beat(), NOW)
+    fleet.record_heartbeat(make_heartbeat(), NOW)
     return fleet
 
 
 def test_worker_serves_task_queues_of_its_kind(fleet: WorkerRegistry) -> None:
-    fleet.record_heartbeat(beat("c", TaskKind.CALL, apps=["demo", "other"]), NOW)
+    fleet.record_heartbeat(make_heartbeat("c", TaskKind.CALL, apps=["demo", "other"]), NOW)
     assert names(fleet) == ["w"]
     assert names(fleet, "call.demo") == names(fleet, "call.other") == ["c"]
     assert names(fleet, "env") == names(fleet, "call.none") == []
@@ -50,41 +50,44 @@ def test_worker_without_recent_heartbeat_is_unavailable(fleet: WorkerRegistry) -
 
 @pytest.mark.parametrize("more", [{"state": "draining"}, {"state": "leaving"}, {"slots": 0}])
 def test_draining_leaving_or_slotless_worker_is_unavailable(fleet: WorkerRegistry, more: dict[str, Any]) -> None:
-    fleet.record_heartbeat(beat(**more), LATER)
+    fleet.record_heartbeat(make_heartbeat(**more), LATER)
     assert names(fleet) == []
-    fleet.record_heartbeat(beat(), LATER)
+    fleet.record_heartbeat(make_heartbeat(), LATER)
     assert names(fleet) == ["w"]
 
 
 def test_worker_on_failed_host_is_unavailable_until_next_heartbeat(fleet: WorkerRegistry) -> None:
-    fleet.record_members(seen("failed"), NOW)
+    fleet.record_members(make_membership_update("failed"), NOW)
     assert (names(fleet), fleet.list_lost()) == ([], {"w"})
-    fleet.record_members(seen("failed"), LATER + timedelta(seconds=1))
-    fleet.record_heartbeat(beat(), LATER)
+    fleet.record_members(make_membership_update("failed"), LATER + timedelta(seconds=1))
+    fleet.record_heartbeat(make_heartbeat(), LATER)
     assert (names(fleet, now=LATER), fleet.list_lost()) == (["w"], set())
 
 
-@pytest.mark.parametrize("updates", [seen("alive"), seen("left"), MembershipUpdate(members=[], is_snapshot=True)])
+@pytest.mark.parametrize(
+    "updates",
+    [make_membership_update("alive"), make_membership_update("left"), MembershipUpdate(members=[], is_snapshot=True)],
+)
 def test_worker_is_not_lost_once_its_host_is_no_longer_failed(fleet: WorkerRegistry, updates: MembershipUpdate) -> None:
-    fleet.record_members(seen("failed"), NOW)
+    fleet.record_members(make_membership_update("failed"), NOW)
     fleet.record_members(updates, NOW)
     assert fleet.list_lost() == set()
 
 
 def test_partial_membership_update_does_not_affect_other_hosts(fleet: WorkerRegistry) -> None:
-    fleet.record_members(seen("failed"), NOW)
-    fleet.record_members(seen("alive", name="another"), NOW)
+    fleet.record_members(make_membership_update("failed"), NOW)
+    fleet.record_members(make_membership_update("alive", name="another"), NOW)
     assert fleet.list_lost() == {"w"}
 
 
 def test_worker_without_member_name_is_never_lost_by_membership(fleet: WorkerRegistry) -> None:
-    fleet.record_heartbeat(beat(member=None), NOW)
-    fleet.record_members(seen("failed"), NOW)
+    fleet.record_heartbeat(make_heartbeat(member=None), NOW)
+    fleet.record_members(make_membership_update("failed"), NOW)
     assert fleet.list_lost() == set()
 
 
 def test_long_silent_worker_is_removed(fleet: WorkerRegistry) -> None:
-    fleet.record_heartbeat(beat("c"), NOW + WORKER_EXPIRY)
+    fleet.record_heartbeat(make_heartbeat("c"), NOW + WORKER_EXPIRY)
     fleet.remove_expired(NOW + WORKER_EXPIRY)
     assert fleet.get("w") is None
     assert fleet.get("c") is not None

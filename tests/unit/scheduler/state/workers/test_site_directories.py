@@ -101,7 +101,7 @@ def test_hosts_that_share_directory_share_runs(harness: SchedulerHarness) -> Non
 
 def test_run_is_pinned_to_directory_of_just_restarted_worker(harness: SchedulerHarness) -> None:
     """The worker's first claim may arrive before its first heartbeat, and only the heartbeat names the directory."""
-    one, two, reborn = (
+    one, two, restarted = (
         FakeWorker("one", TaskKind.JOB),
         FakeWorker("two", TaskKind.JOB),
         FakeWorker("two", TaskKind.JOB, instance_id="b2"),
@@ -109,12 +109,12 @@ def test_run_is_pinned_to_directory_of_just_restarted_worker(harness: SchedulerH
     harness.add_workers(one, two)
     harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="b2"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
-    harness.workers["two"] = reborn
-    harness.deliver(reborn.claim(dispatch := harness.last_dispatch("a")))
-    assert reborn.grants == []
-    harness.deliver(reborn.heartbeat(site_dir_id="b2"))
+    harness.workers["two"] = restarted
+    harness.deliver(restarted.claim(dispatch := harness.last_dispatch("a")))
+    assert restarted.grants == []
+    harness.deliver(restarted.heartbeat(site_dir_id="b2"))
     assert harness.get_run(run).site == "local~b2"
-    harness.deliver(reborn.report(reborn.grants[0]))
+    harness.deliver(restarted.report(restarted.grants[0]))
     harness.deliver(one.claim(harness.last_dispatch("b")))
     assert one.grants == []
     assert dispatch.task_name == "a"
