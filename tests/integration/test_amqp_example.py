@@ -80,16 +80,16 @@ async def test_plain_amqp_worker_handles_grant_that_arrives_before_confirm() -> 
     program, _, _ = (EXAMPLES / "worker_by_amqp.py").read_text().partition("\npublic = ")
     names: dict[str, Any] = {}
     exec(program, names)
-    one = {"run": new_run_id(datetime.now(UTC), 3, Random(1)), "n": 0, "attempt": 1}
-    granted = json.dumps({"instance_id": names["ME"]["instance_id"], "grants": [one | {"token": "t"}]})
+    attempt = {"run": new_run_id(datetime.now(UTC), 3, Random(1)), "n": 0, "attempt": 1}
+    granted = json.dumps({"instance_id": names["ME"]["instance_id"], "grants": [attempt | {"token": "t"}]})
     channel = AsyncMock()
     worker = names["Worker"](channel, None)
 
     async def answer(*_: object) -> None:
-        await worker.hear(AsyncMock(body=granted))
+        await worker.handle_reply(AsyncMock(body=granted))
 
     channel.get_exchange.return_value.publish.side_effect = answer
-    assert await worker.claim(one)
+    assert await worker.claim(attempt)
 
 
 def _own(fleet: LocalInstallation) -> dict[str, str]:
