@@ -25,7 +25,7 @@ x-service: &service
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
   healthcheck: &healthcheck
-    test: [CMD, healthy]
+    test: [CMD, healthcheck]
     interval: 5s
     timeout: 10s # Starting the check's process can be slow on a busy host.
     retries: 6

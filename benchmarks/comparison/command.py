@@ -9,10 +9,10 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from benchmarks.comparison.compared_systems import SYSTEMS, ComparedSystem
 from benchmarks.comparison.plot import render_svg
 from benchmarks.comparison.results import SystemResult, format_table, from_json, to_json
 from benchmarks.comparison.rounds import RunLimits, measure_systems
-from benchmarks.comparison.systems import SYSTEMS, ComparedSystem
 from benchmarks.installation import SLOTS
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import install_cleanup_signal_handlers

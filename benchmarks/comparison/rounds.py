@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from benchmarks.comparison.compared_systems import WARRENER_UNBATCHED, ComparedSystem
 from benchmarks.comparison.results import METRIC_NAMES, RoundMetrics, SystemResult
-from benchmarks.comparison.systems import WARRENER_UNBATCHED, ComparedSystem
 from benchmarks.installation import BenchmarkInstallation, start_services
 from benchmarks.submission import SubmitMode, submit
 from benchmarks.suite import latency, throughput

@@ -32,7 +32,7 @@ def list_entry_points() -> tuple[EntryPoint, ...]:
 
     # A package can be on the import path twice. Its entry points are then equal, and count once.
     found = (entry_point for package in distributions() for entry_point in package.entry_points)
-    return tuple(dict.fromkeys(one for one in found if one.group.startswith("warrener.")))
+    return tuple(dict.fromkeys(entry_point for entry_point in found if entry_point.group.startswith("warrener.")))
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ class PluginGroup(Generic[T]):
 
     def list_names(self) -> list[str]:
         """Return the sorted names of the installed implementations, without importing them."""
-        return sorted({one.name for one in list_entry_points() if one.group == self.group})
+        return sorted({entry_point.name for entry_point in list_entry_points() if entry_point.group == self.group})
 
     def load(self, name: str) -> type[T]:
         """Import and return the class that is registered under a name.
@@ -73,7 +73,11 @@ class PluginGroup(Generic[T]):
         return cast("T", self._load(name, "an instance", isinstance))
 
     def _load(self, name: str, relation: str, is_valid: Callable[[object, type], bool]) -> object:
-        matches = [one for one in list_entry_points() if (one.group, one.name) == (self.group, name)]
+        matches = [
+            entry_point
+            for entry_point in list_entry_points()
+            if (entry_point.group, entry_point.name) == (self.group, name)
+        ]
         if not matches:
             raise PluginError(
                 f"No {self.noun} named {name!r} is installed (installed: {', '.join(self.list_names()) or 'none'}). "
@@ -82,7 +86,7 @@ class PluginGroup(Generic[T]):
         if len(matches) > 1:
             raise PluginError(
                 f"Several packages provide the {self.noun} {name!r}: "
-                f"{', '.join(sorted(one.value for one in matches))}. "
+                f"{', '.join(sorted(entry_point.value for entry_point in matches))}. "
                 "Uninstall all but one of them."
             )
         (entry_point,) = matches

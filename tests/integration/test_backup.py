@@ -1,4 +1,4 @@
-"""Backups are complete and private, and restoring one starts a new incarnation of the installation."""
+"""Backups are complete and private, and restoring one records a restore point."""
 
 from __future__ import annotations
 

@@ -83,17 +83,17 @@ def _generate_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
     return task | {"needs": needs, "join": join}
 
 
-def _generate_added(rng: Random, adder: str, value: int) -> dict[str, Any]:
+def _generate_added(rng: Random, generator: str, value: int) -> dict[str, Any]:
     tasks: dict[str, Any] = {}
     for name in sorted(rng.sample("abc", rng.randrange(3))):
         args = {"value": rng.choice([0, value])}
         forms = [call(args=args), call(args=args, for_each=[1, 2]), call(args=args | _LOOP, repeat={"max": 2})]
-        if "-" not in adder:
+        if "-" not in generator:
             forms.append(call(args=args | {"generates_tasks": True}, generates_tasks=True))
         task = rng.choice(forms)
-        if not adder.startswith(("w", "t0")) and rng.random() < 0.3:
+        if not generator.startswith(("w", "t0")) and rng.random() < 0.3:
             task |= {"needs": ["t0"], "join": rng.choice(["any", "all_done", "none_failed"])}
-        tasks[f"{adder}-{name}"] = task
+        tasks[f"{generator}-{name}"] = task
     return tasks
 
 

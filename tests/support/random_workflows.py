@@ -41,10 +41,10 @@ def generate_workflow(rng: Random) -> dict[str, Any]:
     return {**top, "tasks": tasks}
 
 
-def generate_added_tasks(rng: Random, adder: str) -> dict[str, Any]:
+def generate_added_tasks(rng: Random, generator: str) -> dict[str, Any]:
     """Generate the output of a task that adds tasks. Each attempt may add different tasks."""
     forms = [call(), call(args={"p": "{{ params.p }}"}), call(for_each=[1, 2]), {"workflow": "in"}]
-    return {"tasks": {f"{adder}-{name}": rng.choice(forms) for name in rng.sample("abc", rng.randrange(3))}}
+    return {"tasks": {f"{generator}-{name}": rng.choice(forms) for name in rng.sample("abc", rng.randrange(3))}}
 
 
 def make_item_page(dispatch: Dispatch) -> dict[str, Any]:

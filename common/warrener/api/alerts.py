@@ -91,7 +91,7 @@ class AckAlertRequest(RequestModel):
     )
 
 
-class SetMailboxRequest(RequestModel):
+class SetEmailAddressRequest(RequestModel):
     """A request to set the address that receives an owner's `notify` emails."""
 
     address: str = Field(max_length=320)
@@ -100,13 +100,13 @@ class SetMailboxRequest(RequestModel):
     )
 
 
-class ConfirmMailboxRequest(RequestModel):
+class ConfirmEmailAddressRequest(RequestModel):
     """A request to confirm an email address with the code that was sent to it."""
 
     code: str = Field(max_length=100)
 
 
-class MailboxView(ResponseModel):
+class EmailAddressView(ResponseModel):
     """An owner's email address, and any new address that awaits confirmation."""
 
     owner: LongString

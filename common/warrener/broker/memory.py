@@ -250,9 +250,9 @@ def _check_same_arguments(existing: MemoryQueue, queue: QueueDeclaration, owner:
 
 def _iter_differences(existing: MemoryQueue, queue: QueueDeclaration) -> Iterable[str]:
     for name in ("exclusive", "expires", "max_length", "max_bytes", "rejects_when_full"):
-        actual, wanted = getattr(existing, name), getattr(queue, name)
-        if actual != wanted:
-            yield f"{name} is {actual}, wanted {wanted}"
+        actual, expected = getattr(existing, name), getattr(queue, name)
+        if actual != expected:
+            yield f"{name} is {actual}, wanted {expected}"
 
 
 def _get_loop_time() -> float:

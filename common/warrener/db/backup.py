@@ -1,4 +1,4 @@
-"""Backs up a database while services are using it, and restores a backup as a new incarnation of the installation.
+"""Backs up a database while services are using it, and restores a backup under a new restore number.
 
 SQLite is copied with its online backup API. PostgreSQL is copied with its client tools, which must be at least as new
 as the server. In both cases the backup is a consistent snapshot, and the restore is atomic.
@@ -94,7 +94,7 @@ async def require_store_unused(url: str) -> None:
 
 
 async def restore_store(url: str, directory: Path) -> int:
-    """Replace a database with the backup in a directory, and return the new incarnation number.
+    """Replace a database with the backup in a directory, and return the new restore number.
 
     Raises:
         InvalidRequestError: If the database is in use, or the backup is from the other database product.
@@ -115,7 +115,7 @@ async def restore_store(url: str, directory: Path) -> int:
         )
     async with open_store(url) as store:
         version, known = await store.read_raw(
-            lambda one: (_get_server_version(one), _get_postgresql_restore_number(one))
+            lambda connection: (_get_server_version(connection), _get_postgresql_restore_number(connection))
         )
     return _restore_postgresql(
         _PostgresqlTools(parsed, int(version.partition(".")[0])), directory / "store.dump", known, now
@@ -239,7 +239,7 @@ class _PostgresqlTools:
 
 
 def _restore_postgresql(tools: _PostgresqlTools, dump: Path, last_number: int, now: datetime) -> int:
-    """Replace all tables in one transaction, and return the new incarnation number."""
+    """Replace all tables in one transaction, and return the new restore number."""
     number = _choose_restore_number(last_number, now)
     tables = ", ".join(f'"{name}"' for name in ("alembic_version", *metadata.tables))
     with TemporaryDirectory(prefix="warrener-restore-") as name:
@@ -262,7 +262,7 @@ def _get_server_version(connection: Connection) -> str:
 
 
 def _get_postgresql_restore_number(connection: Connection) -> int:
-    """Return the database's last incarnation number, or 0 if it has none or has no tables."""
+    """Return the database's last restore number, or 0 if it has none or has no tables."""
     if connection.scalar(text("SELECT to_regclass('restore_points')")) is None:
         return 0
     return connection.scalar(select(func.max(restore_points.c.number))) or 0
@@ -275,11 +275,11 @@ def _count_other_connections(connection: Connection) -> int:
     return int(connection.scalar(text(query)) or 0)
 
 
-# Incarnations
+# Restore points
 
 
 def _choose_restore_number(last_number: int, now: datetime) -> int:
-    """Derive an incarnation number from the current minute, because a lost database may have used higher numbers."""
+    """Derive a restore number from the current minute, because a lost database may have used higher numbers."""
     return max(last_number + 1, int((now - _EPOCH).total_seconds() // 60))
 
 

@@ -105,7 +105,7 @@ class RestorePoint:
     """A record that a backup was restored. The database has no data from between the backup and the restore.
 
     Attributes:
-        number: The incarnation number, which increases with each restore.
+        number: The restore number, which increases with each restore.
         last_run: The newest run in the backup.
         at: The time of the restore.
     """

@@ -406,7 +406,7 @@ def _build_dead_letter_values(row: DeadLetterRow) -> tuple[Any, ...]:
 
 _MESSAGE_EDITS = (
     _build_insert_edit("messages.outgoing", outbox, _build_outbox_values),
-    _TableEdit("messages.sent_ids", "delete", outbox, ("message_id",), lambda one: (one,)),
+    _TableEdit("messages.sent_ids", "delete", outbox, ("message_id",), lambda key: (key,)),
     _build_insert_edit("messages.handled", inbox, tuple),
     _build_insert_edit("messages.dead_letters", dead_letters, _build_dead_letter_values, ignore_conflicts=True),
 )
@@ -415,9 +415,9 @@ _MESSAGE_EDITS = (
 
 
 _COMMAND_EDITS = (
-    _build_insert_edit("commands.new", run_commands, lambda one: (get_run_shard(one.run), *one, None)),
+    _build_insert_edit("commands.new", run_commands, lambda command: (get_run_shard(command.run), *command, None)),
     _build_insert_edit("commands.audit_entries", audit_entries),
-    _TableEdit("commands.done", "delete", run_commands, ("id",), lambda one: (one,)),
+    _TableEdit("commands.done", "delete", run_commands, ("id",), lambda key: (key,)),
     _TableEdit("commands.deferred", "update", run_commands, ("id", "deferred"), tuple, guards=1),
 )
 
@@ -426,10 +426,10 @@ _COMMAND_EDITS = (
 
 _WORKER_EDITS = (
     _build_insert_edit("workers.crashes", worker_crashes, ignore_conflicts=True),
-    _TableEdit("workers.revived", "delete", worker_crashes, ("instance_id",), lambda one: (one,)),
-    _TableEdit("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda one: (one,)),
+    _TableEdit("workers.revived", "delete", worker_crashes, ("instance_id",), lambda key: (key,)),
+    _TableEdit("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda key: (key,)),
     _build_insert_edit("workers.quarantines", quarantines, upsert=True),
-    _TableEdit("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda one: (one,)),
+    _TableEdit("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda key: (key,)),
 )
 
 # Limits
@@ -452,7 +452,7 @@ _SCHEDULE_EDITS = (
     _TableEdit("schedules.backfills", "update", backfills, _BACKFILL_COLUMNS, attrgetter(*_BACKFILL_COLUMNS), guards=1),
     _build_insert_edit("schedules.occurrences", occurrences, tuple, upsert=True),
     _build_insert_edit("schedules.refreshes", schedule_refreshes, tuple),
-    _TableEdit("schedules.done_refreshes", "delete", schedule_refreshes, ("id",), lambda one: (one,)),
+    _TableEdit("schedules.done_refreshes", "delete", schedule_refreshes, ("id",), lambda key: (key,)),
 )
 
 # Events
@@ -461,7 +461,7 @@ _SCHEDULE_EDITS = (
 _EVENT_EDITS = (
     _build_insert_edit("events.inbox_items", inbox_items),
     _build_insert_edit("events.wakeups", wakeups),
-    _TableEdit("events.done_wakeups", "delete", wakeups, ("id",), lambda one: (one,)),
+    _TableEdit("events.done_wakeups", "delete", wakeups, ("id",), lambda key: (key,)),
 )
 
 # Alerts

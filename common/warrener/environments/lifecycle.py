@@ -75,7 +75,7 @@ class IntegrityChecker:
     def __init__(self) -> None:
         self._verified: dict[Path, tuple[float, dict[str, int]]] = {}
 
-    def find_damage(self, directory: Path) -> str:
+    def find_corruption(self, directory: Path) -> str:
         """Return a description of a missing or modified file, or an empty string if there is none.
 
         This method blocks. Checking every file of a large environment takes about 0.1 s. For a minute after such a
@@ -88,12 +88,12 @@ class IntegrityChecker:
         ):
             return ""
         directories = {current_dir: _get_mtime_ns(current_dir) for current_dir, _, _ in _walk(directory)}
-        damage = _compare_with_file_list(directory)
-        if damage:
+        corruption = _compare_with_file_list(directory)
+        if corruption:
             self._verified.pop(directory, None)
         else:
             self._verified[directory] = (time.monotonic(), directories)
-        return damage
+        return corruption
 
 
 def _get_mtime_ns(path: str) -> int:

@@ -138,12 +138,12 @@ def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
         paths: Relative paths without wildcards.
         names: Relative paths in which `*` stands for any characters except `/`.
     """
-    wanted = {PurePosixPath(name).parts for name in names}
-    patterns = [name_parts for name_parts in wanted if "*" in "".join(name_parts)]
-    prefixes = {name_parts[:length] for name_parts in wanted for length in range(1, len(name_parts) + 1)}
+    requested = {PurePosixPath(name).parts for name in names}
+    patterns = [name_parts for name_parts in requested if "*" in "".join(name_parts)]
+    prefixes = {name_parts[:length] for name_parts in requested for length in range(1, len(name_parts) + 1)}
     return any(
         parts in prefixes
-        or any(parts[:length] in wanted for length in range(1, len(parts)))
+        or any(parts[:length] in requested for length in range(1, len(parts)))
         or any(all(map(_matches_glob, pattern, parts)) for pattern in patterns)
         for parts in (PurePosixPath(path).parts for path in paths)
     )

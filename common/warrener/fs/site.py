@@ -3,7 +3,7 @@
 <root>/runs/<run>/                    the run directory, with staged files and results; jobs run here
 <root>/runs/<project>/<run>/          the run directory in projects other than `default`
 <root>/envs/<digest>/                 environments, which are read-only once built
-<root>/recipes/<key>                  a symlink to the environment for a spec; workers advertise these keys
+<root>/env-links/<key>                a symlink to the environment for a spec; workers advertise these keys
 <root>/attempts/<run>-<n>-<attempt>/  the target's records of a job; the job is not given this path
 <root>/batches/<batch>/               the attempts that were submitted to a batch system together
 <root>/failover/<worker>/             the failover record of the active worker; batch jobs check it
@@ -83,8 +83,8 @@ class SiteLayout:
         return self.root / "envs"
 
     @property
-    def recipes_dir(self) -> Path:
-        return self.root / "recipes"
+    def env_links_dir(self) -> Path:
+        return self.root / "env-links"
 
     @property
     def logs_dir(self) -> Path:

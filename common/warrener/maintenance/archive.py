@@ -202,7 +202,7 @@ class ArchiveWriter:
 
 
 @dataclass(frozen=True, slots=True)
-class ArchiveDamage:
+class ArchiveCorruption:
     """A part of an archive file that cannot be read."""
 
     path: Path
@@ -213,11 +213,11 @@ class ArchiveDamage:
 
 
 class ArchiveReader:
-    """Reads runs from an archive. `damages` collects the unreadable parts encountered so far."""
+    """Reads runs from an archive. `corruptions` collects the unreadable parts encountered so far."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self.damages: list[ArchiveDamage] = []
+        self.corruptions: list[ArchiveCorruption] = []
 
     def read_run(self, run: str) -> list[Mapping[str, Any]]:
         """Return a run's archived rows, including its definition, or an empty list if the run is not in the archive."""
@@ -250,7 +250,7 @@ class ArchiveReader:
             elif line:
                 invalid_count += 1
         if invalid_count:
-            self.damages.append(ArchiveDamage(path, f"{invalid_count:,} lines are not valid database rows"))
+            self.corruptions.append(ArchiveCorruption(path, f"{invalid_count:,} lines are not valid database rows"))
 
     def _iter_members(self, path: Path) -> Iterator[str]:
         end = 0
@@ -260,16 +260,18 @@ class ArchiveReader:
                     if should_wait:
                         _wait_for_writer(file.fileno())
                     for member in iter_intact_members(file, end):
-                        self._record_damage(path, end, member.start)
+                        self._record_corruption(path, end, member.start)
                         end = member.end
                         yield member.content.decode(errors="replace")
-                self._record_damage(path, end, file.seek(0, os.SEEK_END))
+                self._record_corruption(path, end, file.seek(0, os.SEEK_END))
         except OSError as error:
-            self.damages.append(ArchiveDamage(path, f"it cannot be read: {error.strerror}"))
+            self.corruptions.append(ArchiveCorruption(path, f"it cannot be read: {error.strerror}"))
 
-    def _record_damage(self, path: Path, start: int, end: int) -> None:
+    def _record_corruption(self, path: Path, start: int, end: int) -> None:
         if start < end:
-            self.damages.append(ArchiveDamage(path, f"{end - start:,} bytes starting at byte {start:,} are damaged"))
+            self.corruptions.append(
+                ArchiveCorruption(path, f"{end - start:,} bytes starting at byte {start:,} are damaged")
+            )
 
 
 def group_rows_by_run(

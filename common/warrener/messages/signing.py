@@ -2,10 +2,10 @@
 
 * A submission carries an HMAC-SHA256 of its body, computed with the submit key, as hex in the header `signature`.
 * A dispatch carries an Ed25519 signature (RFC 8032) of its body in the same header. Workers have only the public key.
-* A claim token is the first 128 bits, in hex, of HMAC-SHA256(claim key, incarnation, attempt, worker, instance ID). It
-  is never stored, because any leader of the shard can derive it again. The dispatch of a direct call carries a token
-  derived from the attempt and the app instead. The incarnation is a number that increases whenever a backup is
-  restored. It is omitted until the first restore.
+* A claim token is the first 128 bits, in hex, of HMAC-SHA256(claim key, restore number, attempt, worker, instance ID).
+  It is never stored, because any leader of the shard can derive it again. The dispatch of a direct call carries a token
+  derived from the attempt and the app instead. The restore number increases whenever a backup is restored. It is
+  omitted until the first restore.
 * A gossip broadcast starts with an Ed25519 signature (see `encode_signed`), because every member of the gossip pool can
   broadcast but only some are trusted.
 
@@ -64,15 +64,15 @@ class SubmitKey:
 class ClaimKey:
     """The secret from which claim tokens are derived. Only schedulers have it."""
 
-    def __init__(self, secret: bytes, incarnation: int = 0) -> None:
+    def __init__(self, secret: bytes, restore_number: int = 0) -> None:
         self._secret = secret
-        self._base = hmac.new(secret, f"{incarnation}\0".encode() if incarnation else None, hashlib.sha256)
+        self._base = hmac.new(secret, f"{restore_number}\0".encode() if restore_number else None, hashlib.sha256)
         self.token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_claim_token)
         self.direct_token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_direct_token)
 
-    def for_incarnation(self, incarnation: int) -> ClaimKey:
-        """Return a key with the same secret for a different incarnation."""
-        return ClaimKey(self._secret, incarnation)
+    def for_restore(self, restore_number: int) -> ClaimKey:
+        """Return a key with the same secret for a different restore number."""
+        return ClaimKey(self._secret, restore_number)
 
     def _derive_claim_token(self, ref: AttemptRef, worker: WorkerName, instance_id: InstanceId) -> str:
         return self._derive(f"{ref}\0{worker}\0{instance_id}")
@@ -126,16 +126,16 @@ class DispatchVerifier:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerKeys:
-    """All keys that a scheduler needs. `previous_claim_keys` holds the claim keys of earlier incarnations."""
+    """All keys that a scheduler needs. `previous_claim_keys` holds the claim keys from before each restore."""
 
     submit: SubmitKey
     claims: ClaimKey
     signer: DispatchSigner
     previous_claim_keys: tuple[ClaimKey, ...] = ()
 
-    def for_incarnations(self, incarnations: Iterable[int]) -> SchedulerKeys:
-        """Return the keys to use after backups were restored, given the installation's incarnation numbers in order."""
-        *previous, claims = self.claims, *(self.claims.for_incarnation(number) for number in incarnations)
+    def for_restores(self, restore_numbers: Iterable[int]) -> SchedulerKeys:
+        """Return the keys to use after backups were restored, given the installation's restore numbers in order."""
+        *previous, claims = self.claims, *(self.claims.for_restore(number) for number in restore_numbers)
         return replace(self, claims=claims, previous_claim_keys=tuple(previous))
 
 

@@ -50,7 +50,7 @@ class Circuit(NamedTuple):
         delay = min(INITIAL_PROBE_DELAY * 2 ** min(self.probes + 1, 16), MAX_PROBE_DELAY)
         return self._replace(probes=self.probes + 1, prober=prober, next_try_at=now + delay)
 
-    def describe_blockage(self) -> str:
+    def describe_block_reason(self) -> str:
         """Return a message that explains why tasks are waiting for this open circuit."""
         next_step = (
             f"next try {self.next_try_at:%H:%M:%S} UTC"

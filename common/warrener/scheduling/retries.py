@@ -77,13 +77,13 @@ def format_duration(seconds: float) -> str:
 
 
 def _parse_duration_text(text: str) -> float:
-    squeezed = text.strip().replace(" ", "")
+    compact = text.strip().replace(" ", "")
     # Accept a plain number as text, because environment variables are always strings.
-    if re.fullmatch(_NUMBER, squeezed):
-        return float(squeezed)
-    if not _DURATION_PATTERN.fullmatch(squeezed):
+    if re.fullmatch(_NUMBER, compact):
+        return float(compact)
+    if not _DURATION_PATTERN.fullmatch(compact):
         raise ValueError(f"{text[:40]!r} is not a duration; {_DURATION_HINT}")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _DURATION_PART.findall(squeezed))
+    return sum(float(number) * _UNITS_S[unit] for number, unit in _DURATION_PART.findall(compact))
 
 
 def _require_positive(value: timedelta) -> timedelta:

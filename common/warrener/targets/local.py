@@ -120,10 +120,10 @@ class ForkServerClient:
     def _reap(self) -> None:
         for pid in tuple(self._pids):
             try:
-                gone = os.waitpid(pid, os.WNOHANG)[0]
+                reaped_pid = os.waitpid(pid, os.WNOHANG)[0]
             except ChildProcessError:
-                gone = pid
-            if gone:
+                reaped_pid = pid
+            if reaped_pid:
                 self._pids.discard(pid)
 
 

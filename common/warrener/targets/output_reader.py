@@ -110,7 +110,7 @@ class LocalOutputReader:
             return []
         self._open, self._offset, self._chunk_remaining = True, first.end(), 0
         before, self._stream_offsets = self._stream_offsets, [int(count) for count in first.groups()]
-        lost = [max(0, now - then) for now, then in zip(self._stream_offsets, before, strict=True)]
+        lost = [max(0, now - previous) for now, previous in zip(self._stream_offsets, before, strict=True)]
         return [OutputChunk(stream, b"", missing) for stream, missing in zip(_STREAMS, lost, strict=True) if missing]
 
     def _read_current_file(self, directory: int, max_bytes: int) -> list[OutputChunk]:

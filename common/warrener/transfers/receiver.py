@@ -247,7 +247,7 @@ def build_transfer_error(
 
 
 def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: int | None, written_bytes: int) -> str:
-    what = "the quota is used up" if error.errno == errno.EDQUOT else "the disk is full"
+    problem = "the quota is used up" if error.errno == errno.EDQUOT else "the disk is full"
     if size_bytes is None:
         needed = f"writing failed after {written_bytes} bytes, and the source's total size is unknown"
     else:
@@ -257,7 +257,7 @@ def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: i
             needed = f"{size_bytes} bytes are needed, {free_bytes} are free"
         except OSError:
             needed = f"{size_bytes} bytes are needed"
-    return f"{what}: {needed}; free up space in {destination.root}, then retry"
+    return f"{problem}: {needed}; free up space in {destination.root}, then retry"
 
 
 def build_no_space_error(source: str, to: str, free_bytes: int, required_bytes: int) -> TaskFailedError:

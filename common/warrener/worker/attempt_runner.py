@@ -22,7 +22,7 @@ from warrener.worker import results
 from warrener.worker.executor import Assignment, LightweightExecutor, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report
 
-LINGERING_THREAD_REMARK = (
+LINGERING_THREAD_NOTE = (
     "its result will be ignored; the thread cannot be stopped, so it keeps running and holds "
     "its slot until the function returns (use isolate=True to run the function in a process that can be stopped)"
 )
@@ -135,11 +135,11 @@ class AttemptRunner:
             return None
         has_lingering_thread = attempt.assignment.lingering_thread is not None
         if attempt.timed_out:
-            suffix = f"; {LINGERING_THREAD_REMARK}" if has_lingering_thread else " and was stopped"
+            suffix = f"; {LINGERING_THREAD_NOTE}" if has_lingering_thread else " and was stopped"
             message = f"it ran longer than its timeout of {attempt.dispatch.timeout_s:g} s{suffix}"
             return results.build_failure(FailureCause.TIMEOUT, message, _get_duration_s(attempt))
         return results.build_cancellation(
-            _get_duration_s(attempt), LINGERING_THREAD_REMARK if has_lingering_thread else ""
+            _get_duration_s(attempt), LINGERING_THREAD_NOTE if has_lingering_thread else ""
         )
 
     def _start_timer(self, attempt: ActiveAttempt) -> None:
@@ -182,7 +182,7 @@ def _finalize(attempt: ActiveAttempt) -> None:
                 attempt.result, assignment.usage, to_progress_report(assignment.progress)
             )
         if assignment.failure_note:
-            attempt.result = results.add_remark(attempt.result, assignment.failure_note)
+            attempt.result = results.append_note(attempt.result, assignment.failure_note)
         if assignment.redact is not None:
             attempt.result = results.redact_result(attempt.result, assignment.redact)
     attempt.finished = True

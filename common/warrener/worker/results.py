@@ -205,7 +205,7 @@ def add_exit_summary(result: AttemptResult, exits: str) -> AttemptResult:
     """Add the summary of how the attempt's steps ended to a result's message."""
     if result.outcome is AttemptOutcome.SUCCEEDED:
         return result._replace(message=exits, size_bytes=result.size_bytes + 6 * len(exits))
-    return add_remark(result, exits)
+    return append_note(result, exits)
 
 
 def add_usage(result: AttemptResult, usage: ResourceUsage | None, progress: ProgressReport | None) -> AttemptResult:
@@ -213,12 +213,12 @@ def add_usage(result: AttemptResult, usage: ResourceUsage | None, progress: Prog
     return result._replace(usage=usage, progress=progress, size_bytes=result.size_bytes + _USAGE_BYTES)
 
 
-def add_remark(result: AttemptResult, remark: str) -> AttemptResult:
+def append_note(result: AttemptResult, note: str) -> AttemptResult:
     """Append a remark to the first line of a failure's message. Other results are returned unchanged."""
     if result.outcome is not AttemptOutcome.FAILED:
         return result
     first, line_end, rest = result.message.partition("\n")
-    message = f"{first}; {remark}{line_end}{rest}"[:MAX_MESSAGE_CHARS]
+    message = f"{first}; {note}{line_end}{rest}"[:MAX_MESSAGE_CHARS]
     return result._replace(message=message, size_bytes=BASE_REPORT_BYTES + 6 * len(message))
 
 

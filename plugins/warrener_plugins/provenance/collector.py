@@ -203,9 +203,9 @@ class RunProvenance:
         if is_done:
             earlier.pop(row.attempt, None)
         for item in earlier.values():
-            is_good = item.transition in (Transition.REPEAT, Transition.SUCCEED)
-            error = "" if is_good else self._format_message(item.cause or item.transition, item.exit_code, item.message)
-            description = self._format_message(item.message) if is_good else ""
+            is_ok = item.transition in (Transition.REPEAT, Transition.SUCCEED)
+            error = "" if is_ok else self._format_message(item.cause or item.transition, item.exit_code, item.message)
+            description = self._format_message(item.message) if is_ok else ""
             yield Activity(
                 *get_names(item.attempt), item.started_at, item.ended_at, error, description, worker=item.worker
             )

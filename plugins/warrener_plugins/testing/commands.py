@@ -32,11 +32,11 @@ class CommandConformance:
         typer.main.get_command(COMMANDS.load_instance(name))
 
     def test_parent_group_has_no_other_command_with_that_name(self, name: str) -> None:
-        parent_name, _, word = name.rpartition(".")
+        parent_name, _, command_name = name.rpartition(".")
         if parent_name:
             parent = typer.main.get_command(COMMANDS.load_instance(parent_name))
             assert isinstance(parent, ExtensibleGroup), f"{parent_name} is not a group from create_group"
-            assert word not in parent.commands
+            assert command_name not in parent.commands
 
     def test_help_has_description_and_example(self, name: str) -> None:
         for command in _iter_commands(typer.main.get_command(COMMANDS.load_instance(name))):
@@ -50,7 +50,9 @@ class CommandConformance:
     def test_module_imports_no_heavy_library(self, name: str) -> None:
         """A help screen imports the modules of all commands that it lists."""
         (module,) = (
-            one.module for one in plugins.list_entry_points() if (one.group, one.name) == (COMMANDS.group, name)
+            entry_point.module
+            for entry_point in plugins.list_entry_points()
+            if (entry_point.group, entry_point.name) == (COMMANDS.group, name)
         )
         assert _list_heavy_imports(module) == [], "import these inside the command's function"
 

@@ -98,14 +98,14 @@ def _try_lock(lock: int) -> bool:
 
 
 async def _copy_from_cache(
-    cached: ConfinedPath, wanted: SourceFile, to: ConfinedPath, observer: TransferObserver
+    cached: ConfinedPath, source: SourceFile, to: ConfinedPath, observer: TransferObserver
 ) -> TransferredFile | None:
     """Copy a cached file into a run directory. Returns `None` if it is not cached or a job has modified it."""
     if not await run_in_thread(os.path.lexists, cached.path):
         return None
     try:
-        async with open_local_source(cached, wanted.name, to) as file:
-            result = await receive_file(observer(replace(file, mode=wanted.mode, sha256=cached.name)), to)
+        async with open_local_source(cached, source.name, to) as file:
+            result = await receive_file(observer(replace(file, mode=source.mode, sha256=cached.name)), to)
         await run_in_thread(os.utime, cached.path)
     except TaskFailedError:
         if await run_in_thread(compute_sha256, cached) == cached.name:

@@ -36,8 +36,8 @@ class EnvExecutor:
         )
         (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
         await asyncio.to_thread(register_environment, assignment.site, key, built.path)
-        how = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
-        assignment.log("stdout", f"{how} {built.path}\n")
+        summary = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
+        assignment.log("stdout", f"{summary} {built.path}\n")
         return {
             "path": str(built.path),
             "python": built.python and str(built.python),

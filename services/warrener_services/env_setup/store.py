@@ -103,7 +103,7 @@ class EnvironmentStore:
         earlier_uses = await run_in_thread(list_uses, directory)
         if run is not None:
             await run_in_thread(record_use, directory, run)
-        if _is_runnable(plan, digest, directory) and not await self._find_damage(directory):
+        if _is_runnable(plan, digest, directory) and not await self._find_corruption(directory):
             return True
         reused = await self._build_with_lock(plan, digest, directory, log, None if run in earlier_uses else run)
         # Record the use again, because the first marker may have been removed with an earlier environment.
@@ -127,9 +127,9 @@ class EnvironmentStore:
 
         async with hold_build_lock(directory, on_wait=log_waiting) as lock_fd:
             if _is_runnable(plan, digest, directory):
-                if not (damage := await self._find_damage(directory)):
+                if not (corruption := await self._find_corruption(directory)):
                     return True
-                log("stdout", f"the environment {directory.name} is damaged ({damage}): rebuilding it\n")
+                log("stdout", f"the environment {directory.name} is damaged ({corruption}): rebuilding it\n")
                 if list_uses(directory).keys() - {new_run}:
                     mark_damaged(directory)
                     return None
@@ -143,8 +143,8 @@ class EnvironmentStore:
                 raise
             return False
 
-    async def _find_damage(self, directory: Path) -> str:
-        return await run_in_thread(self._integrity_checker.find_damage, directory)
+    async def _find_corruption(self, directory: Path) -> str:
+        return await run_in_thread(self._integrity_checker.find_corruption, directory)
 
 
 def compute_digest(request: EnvironmentRequest, platform: str) -> str:

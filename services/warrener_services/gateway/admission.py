@@ -118,7 +118,7 @@ def check_code_package(tx: Transaction, definition: DefinitionRow) -> list[str]:
 
 def check_notify_address(tx: Transaction, owner: str) -> list[str]:
     """Return a warning if the owner of a workflow with `notify` has no confirmed email address."""
-    if any(mailbox.address for mailbox in tx.email_addresses.get_by_owners([owner]).values()):
+    if any(row.address for row in tx.email_addresses.get_by_owners([owner]).values()):
         return []
     return [
         (

@@ -100,9 +100,11 @@ class GatewayContext:
     apply_config: Callable[[Mapping[str, str]], None] = field(default=lambda _: None)
     """Applies the live configuration to this process, whose other services may have no Serf agent to receive it."""
     submission_writer: SubmissionWriter = field(init=False)
-    store_health: TtlCache[bool] = field(default_factory=lambda: TtlCache(lambda there: 0.1 + 0.9 * there))
+    store_health: TtlCache[bool] = field(
+        default_factory=lambda: TtlCache(lambda is_available: 0.1 + 0.9 * is_available)
+    )
     """The cached database health. It is kept for 1 s if the database is available, and for 0.1 s if it is not."""
-    broker_health: TtlCache[str] = field(default_factory=lambda: TtlCache(lambda _trouble: 1.0))
+    broker_health: TtlCache[str] = field(default_factory=lambda: TtlCache(lambda _error: 1.0))
     """The cached broker error. Health is cached because any client can request it at any rate."""
     package_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Ensures that only one code package is validated at a time, because validation loads it into memory."""

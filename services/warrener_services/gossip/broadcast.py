@@ -34,8 +34,8 @@ MAX_REPLY_BYTES = 900
 
 _MAX_SEEDS = 5
 _REPUBLISH_EVERY_ROUNDS = 12
-_VERSIONS_PER_INCARNATION = 10**9
-"""More than the number of configuration changes that one incarnation of the database can have."""
+_VERSIONS_PER_RESTORE = 10**9
+"""More than the number of configuration changes that can occur between two restores."""
 
 
 async def serve_discovery_and_config(
@@ -144,14 +144,14 @@ async def broadcast_config(
 class ConfigurationReader:
     """Reads the live configuration, falling back to the last known values while the database is unavailable.
 
-    Restoring a backup brings back lower version numbers, which running workers would ignore. Each incarnation of the
-    database therefore starts at a higher base version.
+    Restoring a backup brings back lower version numbers, which running workers would ignore. Each restore
+    therefore raises the base version.
     """
 
     def __init__(self, store: Store, installation: Installation) -> None:
         self._store = store
-        self._base_version = _VERSIONS_PER_INCARNATION * max(
-            (incarnation.number for incarnation in installation.restore_points), default=0
+        self._base_version = _VERSIONS_PER_RESTORE * max(
+            (restore_point.number for restore_point in installation.restore_points), default=0
         )
         self._last = ConfigBroadcast(version=0)
 

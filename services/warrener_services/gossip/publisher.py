@@ -190,8 +190,8 @@ class MembershipPublisher:
     def list_alive_addresses(self) -> Sequence[str]:
         """Return the addresses of the live members, any of which can be used to join the pool."""
         members = self._buffer.snapshot.members.values()
-        staying = (member for member in members if tags.QUERY_ONLY_TAG not in member.tags)
-        return sorted(member.address for member in staying if member.status is MemberStatus.ALIVE)
+        remaining = (member for member in members if tags.QUERY_ONLY_TAG not in member.tags)
+        return sorted(member.address for member in remaining if member.status is MemberStatus.ALIVE)
 
     async def _watch_membership(self) -> None:
         backoff = self._create_backoff()

@@ -449,8 +449,8 @@ def _is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
     try:
         metadata = json.loads(handle.metadata)
     except (ValueError, RecursionError):
-        begins, _, rest = handle.metadata.partition('{"worker": "')
-        return rest.startswith(f'{worker}"') if rest and not begins else bool(handle.lease_until_s)
+        prefix, _, rest = handle.metadata.partition('{"worker": "')
+        return rest.startswith(f'{worker}"') if rest and not prefix else bool(handle.lease_until_s)
     return isinstance(metadata, dict) and metadata.get("worker") == worker
 
 

@@ -52,7 +52,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         if restored is not None:
             await _wait_after_restore(restored, settings.lease, clock)
         config = SchedulerConfig(
-            keys.for_incarnations(restore_point.number for restore_point in installation.restore_points),
+            keys.for_restores(restore_point.number for restore_point in installation.restore_points),
             installation.shards,
             settings.lease,
             settings.dispatch_timeout,

@@ -23,10 +23,7 @@ DEFAULT_MAX_WORKERS = 5_000
 """The default maximum number of workers in the registry."""
 
 _ATTEMPTS_PER_RESTORE = 100
-"""The number of attempt numbers that are skipped for each minute between two incarnations of the database.
-
-A new incarnation begins whenever a backup is restored.
-"""
+"""The number of attempt numbers that are skipped for each minute of difference between two restore numbers."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,11 +13,11 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from benchmarks.comparison.command import main
+from benchmarks.comparison.compared_systems import SYSTEMS, WARRENER
 from benchmarks.comparison.counters import CounterReader, CounterWriter
 from benchmarks.comparison.plot import render_svg
 from benchmarks.comparison.results import RoundMetrics, SystemResult, compute_ratio, format_table, from_json, to_json
 from benchmarks.comparison.rounds import RunLimits
-from benchmarks.comparison.systems import SYSTEMS, WARRENER
 
 OTHERS = {system.name: system for system in SYSTEMS}
 README = Path(__file__).parents[3] / "scripts" / "README.md"

@@ -17,7 +17,7 @@ from warrener.scheduling.retries import parse_duration
 from warrener.workflow.loader import parse_yaml
 from warrener_services.cli.__main__ import app
 
-CASES = parse_yaml(Path(__file__).with_name("schedules_of_others.yaml").read_text(), "cases")[0]
+CASES = parse_yaml(Path(__file__).with_name("third_party_schedules.yaml").read_text(), "cases")[0]
 
 
 def preview(*args: str) -> Any:

@@ -122,7 +122,7 @@ def run(job: dict[str, Any], directory: Path, **programs: str) -> subprocess.Com
         place = directory / "bin" / name
         place.write_text(f"#!/bin/sh\n{script}\n")
         place.chmod(0o700)
-    argv = [token.replace("{{ params.folder }}", str(directory)) for token in job["argv"]]
+    argv = [token.replace("{{ params.source_dir }}", str(directory)) for token in job["argv"]]
     env = {"PATH": f"{directory}/bin:{os.environ['PATH']}", "WARRENER_OUTPUT": str(directory / "output")}
     return subprocess.run(argv, env=env, check=False, capture_output=True, text=True)
 
@@ -252,7 +252,7 @@ def test_properties_become_parameters(directory: Path) -> None:
     body = "<shell><exec>echo</exec><argument>${out}/${wf:user()}/${day}</argument></shell>"
     found = import_nodes(directory, action(body=body), properties=properties)
     params = {name: param.get("default") for name, param in found.definition["params"].items()}
-    assert params == {"folder": str(directory), "out": "hdfs://n:8020/out", "day": None}
+    assert params == {"source_dir": str(directory), "out": "hdfs://n:8020/out", "day": None}
     assert found.definition["tasks"]["a"]["job"]["argv"][-1] == "{{ params.out }}/{{ run.owner }}/{{ params.day }}"
     assert found.definition["tasks"]["a"]["approve"] is True
     assert list_remarks(found) == ["job.properties:5: ignored: unused=1: no task uses this property"]
@@ -275,7 +275,7 @@ def test_sub_workflow_receives_its_properties(directory: Path) -> None:
     given = f"<propagate-configuration/><configuration>{one}</configuration>"
     found = import_nodes(directory, action(body=SUB % given))
     task = found.definition["tasks"]["a"]
-    params = {"folder": "{{ params.folder }}", "one": "1{{ params.x }}", "two": "{{ params.two }}"}
+    params = {"source_dir": "{{ params.source_dir }}", "one": "1{{ params.x }}", "two": "{{ params.two }}"}
     assert (task["workflow"], task["params"]) == ("inner", params)
     assert 'cd "$1"/inner' in found.definition["workflows"]["inner"]["tasks"]["a"]["job"]["argv"][2]
     WorkflowDefinition.parse(found.definition)

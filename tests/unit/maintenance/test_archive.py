@@ -80,7 +80,7 @@ def test_records_after_corrupt_member_are_still_read(tmp_path: Path) -> None:
     assert path.read_bytes() == damaged
     archived = ArchiveReader(tmp_path)
     assert numbers(archived) == {0, 1, 3, 4, 5, 6, 7, 8, 9, 10}
-    assert len(archived.damages) == 1
+    assert len(archived.corruptions) == 1
 
 
 @pytest.mark.parametrize("torn_bytes", [1, 5, 12, 40])
@@ -94,7 +94,7 @@ def test_restarted_writer_starts_new_file_after_truncated_member(tmp_path: Path,
     assert files(tmp_path) == ["2026-03-01.one.2.jsonl.gz", "2026-03-01.one.jsonl.gz"]
     archived = ArchiveReader(tmp_path)
     assert [found["n"] for found in archived.read_run(RUN)] == [0, 1, 2]
-    assert [damage.path for damage in archived.damages] == [path]
+    assert [damage.path for damage in archived.corruptions] == [path]
 
 
 def test_writer_starts_new_file_at_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,7 +135,7 @@ def test_concurrent_writers_with_same_name_do_not_corrupt_file(tmp_path: Path) -
         list(threads.map(write, (0, 100, 200)))
     archived = ArchiveReader(tmp_path)
     assert len(numbers(archived)) == 150
-    assert not archived.damages
+    assert not archived.corruptions
     assert len(files(tmp_path)) == 1
 
 
@@ -173,7 +173,7 @@ def test_intact_members_of_corrupt_file_are_read_and_preserved(corruption: str, 
         archived = ArchiveReader(directory)
         found = numbers(archived)
         assert found >= untouched | {100}
-        assert archived.damages or len(found) == len(INTACT_MEMBERS) + 1 or corruption in ("cut", "lose", "double")
+        assert archived.corruptions or len(found) == len(INTACT_MEMBERS) + 1 or corruption in ("cut", "lose", "double")
 
 
 def test_files_that_are_not_archives_are_reported(tmp_path: Path) -> None:
@@ -184,7 +184,7 @@ def test_files_that_are_not_archives_are_reported(tmp_path: Path) -> None:
     (tmp_path / "other.jsonl.gz").write_bytes(gzip.compress(b"[]\n{}\n\xff\n" + b'{"table": "runs", \n'))
     archived = ArchiveReader(tmp_path)
     assert not list(archived.iter_runs())
-    assert sorted(damage.path.name.split(".")[0] for damage in archived.damages) == ["folder", "other", "text"]
+    assert sorted(damage.path.name.split(".")[0] for damage in archived.corruptions) == ["folder", "other", "text"]
 
 
 def test_cli_prints_intact_runs_and_reports_corruption(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from warrener.db.base import RestorePoint
 def simulate_restore(harness: SchedulerHarness, number: int) -> None:
     """Restart the scheduler as if the current database had been restored from a backup."""
     restored = RestorePoint(number, max(harness.list_runs(), key=get_creation_key), harness.now)
-    harness.config = replace(harness.config, keys=harness.config.keys.for_incarnations([number]), restored=restored)
+    harness.config = replace(harness.config, keys=harness.config.keys.for_restores([number]), restored=restored)
     harness.crash()
     harness.add_workers(*harness.workers.values())
 

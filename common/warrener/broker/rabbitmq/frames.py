@@ -305,9 +305,9 @@ class _FrameFilter:
             if not data:
                 raise asyncio.IncompleteReadError(bytes(self._buffer) + self._partial_frame, number)
             self._filter_frames(self._partial_frame + data if self._partial_frame else data)
-        wanted = bytes(self._buffer[:number])
+        chunk = bytes(self._buffer[:number])
         del self._buffer[:number]
-        return wanted
+        return chunk
 
     def _filter_frames(self, data: bytes) -> None:
         at, taken = 0, False

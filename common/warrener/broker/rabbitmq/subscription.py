@@ -329,8 +329,8 @@ class AmqpSubscription:
 
 async def _count_messages(channel: Channel, queue: str) -> int:
     """Return the number of messages waiting in a queue."""
-    answer = await channel.queue_declare(queue, passive=True)
-    return answer.message_count or 0
+    reply = await channel.queue_declare(queue, passive=True)
+    return reply.message_count or 0
 
 
 async def _ignore_delivery(message: DeliveredMessage) -> None:

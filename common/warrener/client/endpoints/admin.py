@@ -27,7 +27,7 @@ from warrener.api.admin import (
     TargetsView,
     WorkerView,
 )
-from warrener.api.alerts import AlertDetailView, AlertView, DeadLetterDetailView, DeadLetterView, MailboxView
+from warrener.api.alerts import AlertDetailView, AlertView, DeadLetterDetailView, DeadLetterView, EmailAddressView
 from warrener.client.endpoints.base import Endpoints
 from warrener.client.requests import as_list, build_path, build_run_request, build_submission
 from warrener.core.json_utils import Json
@@ -342,33 +342,35 @@ class AdminApi(Endpoints):
         """Send a test alert. Poll `get_alert` until all of its notifications have finished to see the outcome."""
         return await self._post(AlertDetailView, "/alerts/test", idempotent=False)
 
-    async def list_email_addresses(self, *, after: str = "") -> list[MailboxView]:
+    async def list_email_addresses(self, *, after: str = "") -> list[EmailAddressView]:
         """List up to 1,000 email addresses, sorted by owner and starting after the owner `after`."""
-        return await self._get(list[MailboxView], "/email-addresses", after=after)
+        return await self._get(list[EmailAddressView], "/email-addresses", after=after)
 
-    async def set_email_address(self, address: str, *, owner: str | None = None) -> MailboxView:
+    async def set_email_address(self, address: str, *, owner: str | None = None) -> EmailAddressView:
         """Set a new email address for an owner, and send a confirmation code to it. This is for administrators.
 
         Raises:
             InvalidRequestError: If the request is rejected, for example because `owner` is missing.
         """
-        return await self._post(MailboxView, "/email-addresses", {"address": address, "owner": owner}, idempotent=False)
+        return await self._post(
+            EmailAddressView, "/email-addresses", {"address": address, "owner": owner}, idempotent=False
+        )
 
-    async def confirm_email_address(self, code: str) -> MailboxView:
+    async def confirm_email_address(self, code: str) -> EmailAddressView:
         """Confirm an email address with the code that was sent to it, so that it receives its owner's emails.
 
         Raises:
             NotFoundError: If the code is unknown.
         """
-        return await self._post(MailboxView, "/email-addresses/confirm", {"code": code}, idempotent=False)
+        return await self._post(EmailAddressView, "/email-addresses/confirm", {"code": code}, idempotent=False)
 
-    async def remove_email_address(self, owner: str) -> MailboxView:
+    async def remove_email_address(self, owner: str) -> EmailAddressView:
         """Delete an owner's confirmed and pending email addresses. This is for administrators.
 
         Raises:
             NotFoundError: If the owner has no address.
         """
-        return await self._delete(MailboxView, build_path("email-addresses", owner))
+        return await self._delete(EmailAddressView, build_path("email-addresses", owner))
 
     async def _suspend(
         self, scope: str, name: str, reason: str, by: str | None, **times: datetime | None

@@ -119,7 +119,7 @@ def _read_known_revisions(config: Config) -> tuple[str, frozenset[str]]:
     from alembic.script import ScriptDirectory
 
     script = ScriptDirectory.from_config(config)
-    return script.get_current_head() or "", frozenset(one.revision for one in script.walk_revisions())
+    return script.get_current_head() or "", frozenset(revision.revision for revision in script.walk_revisions())
 
 
 def _build_config() -> Config:

@@ -71,8 +71,8 @@ class AlertQueries:
         if criteria.severities:
             query = query.where(alerts.c.severity.in_(sorted(criteria.severities)))
         for name in ("site", "owner", "subject"):
-            if (wanted := getattr(criteria, name)) is not None:
-                query = query.where(alerts.c[name] == wanted)
+            if (value := getattr(criteria, name)) is not None:
+                query = query.where(alerts.c[name] == value)
         if criteria.before is not None:
             query = query.where(alerts.c.id < criteria.before)
         rows = self._connection.execute(query.order_by(alerts.c.id.desc()).limit(criteria.limit))
@@ -154,11 +154,11 @@ class AlertQueries:
             )
         if processed.resolved:
             resolve = update(alerts).where(alerts.c.id == bindparam("of"), alerts.c.resolved_at.is_(None))
-            resolve = resolve.values(resolved_at=bindparam("ended_at"), resolution=bindparam("how"))
+            resolve = resolve.values(resolved_at=bindparam("ended_at"), resolution=bindparam("new_resolution"))
             self._connection.execute(
                 resolve,
                 [
-                    {"of": alert_id, "ended_at": at, "how": resolution}
+                    {"of": alert_id, "ended_at": at, "new_resolution": resolution}
                     for alert_id, at, resolution in processed.resolved
                 ],
             )
@@ -191,11 +191,11 @@ class OverdueQueries:
         `after` is the `(deadline_at, run, n)` of the last task on the previous page.
         """
         moment, run, n = after
-        further = (tasks.c.run > run) | ((tasks.c.run == run) & (tasks.c.n > n))
+        is_after_cursor = (tasks.c.run > run) | ((tasks.c.run == run) & (tasks.c.n > n))
         first = (
             select(tasks)
             .where(HAS_DEADLINE, tasks.c.deadline_at >= moment, tasks.c.deadline_at <= now)
-            .where((tasks.c.deadline_at > moment) | further)
+            .where((tasks.c.deadline_at > moment) | is_after_cursor)
             .order_by(tasks.c.deadline_at, tasks.c.run, tasks.c.n)
             .limit(limit)
             .subquery()

@@ -46,7 +46,7 @@ class CommandQueries:
         def read(table: Table, row_type: type[T]) -> list[T]:
             query = select(*(table.c[field.name] for field in fields(row_type)))
             query = query.join(bound.table, table.c.run == bound.table.c.text).where(table.c.detail.is_not(None))
-            rows = self._connection.execute(query, bound.bind((one,) for one in runs))
+            rows = self._connection.execute(query, bound.bind((run,) for run in runs))
             return [row_type(*row) for row in rows if parse_json_object(row.detail).get(TICKET_FIELD) == ticket]
 
         # Read the commands first, so that a command executed in between is seen twice instead of being missed.

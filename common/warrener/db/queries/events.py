@@ -107,7 +107,7 @@ class KeyedTable(Generic[R]):
 
     def list_where_in(self, column: str, values: Iterable[Any], /, **equal: Any) -> list[R]:
         """Return the rows whose `column` holds one of the given values."""
-        return sorted(self._select_matching((column,), [(one,) for one in {*values}], equal), key=self._get_key)
+        return sorted(self._select_matching((column,), [(value,) for value in {*values}], equal), key=self._get_key)
 
     def find(self, limit: int, /, *, after: Any = None, backwards: bool = False, **equal: Any) -> list[R]:
         """Return up to `limit` matching rows in key order, starting past the value `after` in the last key column."""
@@ -227,7 +227,7 @@ _FORCE_INDEX_SCANS = text(
 _TIMED_TABLES = [metadata.tables[name] for name in ("waits", "consumers", "datasets", "results", "entries")]
 _SELECT_NEXT_DUE = select(
     select(func.min(inbox_items.c.id)).scalar_subquery(),
-    *(select(func.min(one.c.due_at)).where(one.c.due_at.is_not(None)).scalar_subquery() for one in _TIMED_TABLES),
+    *(select(func.min(table.c.due_at)).where(table.c.due_at.is_not(None)).scalar_subquery() for table in _TIMED_TABLES),
 )
 _RESTART_REQUESTED = exists().where(
     run_commands.c.shard == runs.c.shard,
@@ -336,10 +336,10 @@ class EventQueries:
 
     def wake_waits(self, updates: Collection[tuple[str, str]], now: datetime) -> None:
         """Mark the waits that are interested in these topics and keys as due. `ANY_KEY` matches all keys of a topic."""
-        keys = {one for topic, key in updates if key != ANY_KEY for one in ((topic, key), (topic, ANY_KEY))}
+        keys = {interest for topic, key in updates if key != ANY_KEY for interest in ((topic, key), (topic, ANY_KEY))}
         for columns, values in (
             (("topic", "key"), keys),
-            (("topic",), {one[:1] for one in updates if one[1] == ANY_KEY}),
+            (("topic",), {interest[:1] for interest in updates if interest[1] == ANY_KEY}),
         ):
             if values:
                 statement, bound = _build_wake(self._dialect, columns)
@@ -356,7 +356,7 @@ class EventQueries:
             waiters.outerjoin(inherited_urgencies, inherited_urgencies.c.recipient == waits.c.root)
         )
         return {
-            row[0]: combine_urgencies(Urgency(*one) for one in (row[1:4], row[4:]) if one[0] is not None)
+            row[0]: combine_urgencies(Urgency(*urgency) for urgency in (row[1:4], row[4:]) if urgency[0] is not None)
             for row in self._connection.execute(query.where(interests.c.topic == INHERITANCE_TOPIC, condition), bound)
         }
 
@@ -371,7 +371,7 @@ class EventQueries:
         condition, bound = build_in_texts_condition(self._connection, runs.c.id, ids)
         query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_RUN_COLUMNS).where(condition)
         found = [*map(TimedRun._make, self._connection.execute(query, bound))]
-        if left := {*ids} - {one.run for one in found}:
+        if left := {*ids} - {run.run for run in found}:
             condition, bound = build_in_texts_condition(self._connection, run_outcomes.c.run, left)
             found += (TimedRun(*row) for row in self._connection.execute(_SELECT_OUTCOMES.where(condition), bound))
         return found
@@ -407,7 +407,7 @@ class EventQueries:
         query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))
         query = query.order_by(at.time.desc(), build_creation_key(at.run).desc()).limit(limit)
         found += (TimedRun(*row) for row in self._connection.execute(query))
-        return sorted({one.run: one for one in found}.values(), key=TimedRun.get_sort_key, reverse=True)[:limit]
+        return sorted({run.run: run for run in found}.values(), key=TimedRun.get_sort_key, reverse=True)[:limit]
 
 
 def _aggregate_urgency(table: Table) -> list[ColumnElement[Any]]:

@@ -41,7 +41,7 @@ _HAS_LIMITS = tasks.c.scheduling_key.contains(LIMITS_SEPARATOR)
 _SELECT_LIMITS = select(limits).order_by(limits.c.name)
 _LOCK_LIMITS = select(installation).with_for_update()
 _DELETE_OTHER_ALLOCATIONS = delete(limit_allocations).where(
-    limit_allocations.c.scheduler.not_in(bindparam("staying", expanding=True))
+    limit_allocations.c.scheduler.not_in(bindparam("remaining", expanding=True))
 )
 _SELECT_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
 _ALLOCATION_COLUMNS = tuple(limit_allocations.c[name] for name in LimitAllocation._fields)
@@ -182,7 +182,7 @@ class LimitQueries:
 
     def delete_other_allocations(self, schedulers: Collection[str]) -> None:
         """Delete the allocations of all schedulers except the given ones."""
-        self._connection.execute(_DELETE_OTHER_ALLOCATIONS, {"staying": sorted(schedulers)})
+        self._connection.execute(_DELETE_OTHER_ALLOCATIONS, {"remaining": sorted(schedulers)})
 
     def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
         """Return a scheduler's allocations, by limit name."""

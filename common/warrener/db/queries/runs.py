@@ -150,7 +150,7 @@ class RunQueries:
     def get_short_definitions(self, digests: Collection[str]) -> dict[str, str]:
         """Return those of the definitions that are at most a few thousand characters long, by digest."""
         query, bound = _build_select_by_digests(self._connection.dialect.name)
-        return {row[0]: row[1] for row in self._connection.execute(query, bound.bind((one,) for one in digests))}
+        return {row[0]: row[1] for row in self._connection.execute(query, bound.bind((digest,) for digest in digests))}
 
     def get_by_keys(self, keys: Collection[RunKey]) -> dict[RunKey, RunRow]:
         """Return the existing runs with these idempotency keys."""
@@ -223,7 +223,7 @@ class RunQueries:
         if not ids:
             return {}
         query, bound = _build_select_by_ids(self._connection.dialect.name)
-        rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((one,) for one in ids))]
+        rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((run_id,) for run_id in ids))]
         return {run.id: run for run in rows}
 
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
@@ -233,7 +233,7 @@ class RunQueries:
         is_over = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
         query = select(runs.c.id, is_over).join(bound.table, runs.c.id == bound.table.c.text)
         # dict() of rows is untyped
-        return {run: over for run, over in self._connection.execute(query, bound.bind((one,) for one in ids))}  # noqa: C416
+        return {run: over for run, over in self._connection.execute(query, bound.bind((run_id,) for run_id in ids))}  # noqa: C416
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, str]:
         """Return the site of each unfinished run in these shards that is pinned to one."""
@@ -300,7 +300,7 @@ class RunQueries:
         query = query.where(*build_search_conditions(criteria, self._connection.dialect.name))
         # Sort by the bound IDs. To sort by `runs.id`, PostgreSQL would scan all newer runs.
         query = query.order_by(None).order_by(build_creation_key(bound.table.c.text).desc())
-        rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((one,) for one in ids))]
+        rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((run_id,) for run_id in ids))]
         if len(rows) == criteria.limit:
             return rows, rows[-1].id
         return rows, ids[-1] if more else None
@@ -391,11 +391,11 @@ def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: b
 @lru_cache
 def _build_select_timers(shards: tuple[int, ...]) -> Executable:
     condition, limit = build_shard_condition(runs.c.shard, shards), bindparam("limit", type_=Integer())
-    firsts = (
+    earliest = (
         select(moment, runs.c.id).where(moment <= bindparam("by"), condition).order_by(moment).limit(limit).subquery()
         for moment in (runs.c.not_before, runs.c.expires_at)
     )
-    return union_all(*(select(one) for one in firsts))
+    return union_all(*(select(query) for query in earliest))
 
 
 @lru_cache

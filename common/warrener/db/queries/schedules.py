@@ -156,18 +156,20 @@ class OccurrenceQueries:
             ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX),
         )
         query = select(occurrences.c.logical_time).where(*conditions, occurrences.c.logical_time.in_(moments))
-        found = set(self._connection.scalars(query, bound.bind((to_microseconds(one),) for one in times)))
+        found = set(
+            self._connection.scalars(query, bound.bind((to_microseconds(logical_time),) for logical_time in times))
+        )
         # Read the compacted days second, so that an occurrence compacted in between is seen twice instead of being
         # missed.
         by_day = defaultdict(list)
-        for one in times:
-            by_day[_truncate_to_day(one)].append(one)
+        for logical_time in times:
+            by_day[_truncate_to_day(logical_time)].append(logical_time)
         days = select(compacted_occurrences).where(
             compacted_occurrences.c.schedule == schedule, compacted_occurrences.c.day.in_(moments)
         )
         for row in self._connection.execute(days, bound.bind((to_microseconds(day),) for day in by_day)):
             seconds = _decompress_bitmap(row.seconds)
-            found.update(one for one in by_day[row.day] if seconds & _get_second_bit(one))
+            found.update(logical_time for logical_time in by_day[row.day] if seconds & _get_second_bit(logical_time))
         return found
 
     def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
@@ -186,7 +188,7 @@ class OccurrenceQueries:
         by_end = is_active, finished_at, occurrences.c.run  # Order by end time, because an older run may be retried.
         query = select(occurrences.c.logical_time, _RUN_STATE).select_from(_OCCURRENCES_WITH_RUNS).order_by(*by_end)
         query = query.where(*conditions, occurrences.c.logical_time.in_(select(bound.table.c.moment)))
-        rows = self._connection.execute(query, bound.bind((to_microseconds(one),) for one in times))
+        rows = self._connection.execute(query, bound.bind((to_microseconds(logical_time),) for logical_time in times))
         latest = {row[0]: row[1] for row in rows}
         return {time for time, state in latest.items() if state in (RunState.FAILED, RunState.CANCELLED)}
 
@@ -385,8 +387,8 @@ class ScheduleQueries:
         found = [
             OriginSlot(run, build_schedule_name(project, workflow), *rest) for run, project, workflow, *rest in rows
         ]
-        wanted = set(names)
-        return [slot for slot in found if slot.schedule in wanted]
+        requested = set(names)
+        return [slot for slot in found if slot.schedule in requested]
 
     def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
         """Return the unfinished backfills of these schedules, oldest first."""

@@ -27,7 +27,7 @@ def build_shard_condition(column: ColumnElement[int], shards: tuple[int, ...]) -
 
 
 # Each scheduler runs these statements every second, so they are built only once.
-_IS_GIVEN_SHARD = shards.c.shard.in_(bindparam("ours", expanding=True))
+_IS_GIVEN_SHARD = shards.c.shard.in_(bindparam("shard_numbers", expanding=True))
 _SELECT_SHARDS = select(shards.c.shard, shards.c.leader, shards.c.epoch, shards.c.heartbeat, shards.c.at).order_by(
     shards.c.shard
 )
@@ -60,15 +60,15 @@ class ShardQueries:
 
     def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
         """Acquire the shards that have not changed since the `seen` rows were read, and return their new epochs."""
-        wanted = {row.shard: row for row in seen}
+        seen_by_shard = {row.shard: row for row in seen}
         self._connection.execute(
             select(shards.c.shard)
-            .where(shards.c.shard.in_(sorted(wanted)))
+            .where(shards.c.shard.in_(sorted(seen_by_shard)))
             .order_by(shards.c.shard)
             .with_for_update()  # Waits for every transaction that has passed `fence`.
         )
         acquired: dict[int, int] = {}
-        for row in wanted.values():
+        for row in seen_by_shard.values():
             result = self._connection.execute(
                 update(shards)
                 .where(shards.c.shard == row.shard, shards.c.epoch == row.epoch, shards.c.heartbeat == row.heartbeat)
@@ -81,7 +81,7 @@ class ShardQueries:
     def renew(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
         """Renew the leases of these shards and record the leader's time. Raise `FencedError` if one was lost."""
         self.fence(epochs)
-        self._connection.execute(_RENEW_SHARDS, {"ours": sorted(epochs), "at": at})
+        self._connection.execute(_RENEW_SHARDS, {"shard_numbers": sorted(epochs), "at": at})
 
     def release(self, epochs: Mapping[int, int]) -> None:
         """Release these shards, so that another scheduler can acquire them immediately."""
@@ -92,7 +92,7 @@ class ShardQueries:
 
     def fence(self, epochs: Mapping[int, int]) -> None:
         """Ensure that these epochs stay current until the commit. Raise `FencedError` if one is outdated."""
-        rows = self._connection.execute(_FENCE, {"ours": sorted(epochs)})
+        rows = self._connection.execute(_FENCE, {"shard_numbers": sorted(epochs)})
         found = {row.shard: row.epoch for row in rows}
         lost = sorted(shard for shard, epoch in epochs.items() if found.get(shard) != epoch)
         if lost:

@@ -75,8 +75,8 @@ _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
 _OMITTED_FROM_LISTS = {"spec": "''", "wait_state": "NULL"}
 _LIST_COLUMNS = (
     *(
-        literal_column(_OMITTED_FROM_LISTS[one.name]) if one.name in _OMITTED_FROM_LISTS else one
-        for one in _SMALL_COLUMNS
+        literal_column(_OMITTED_FROM_LISTS[column.name]) if column.name in _OMITTED_FROM_LISTS else column
+        for column in _SMALL_COLUMNS
     ),
     tasks.c.message,
 )
@@ -180,7 +180,7 @@ class TaskQueries:
         group_columns = (tasks.c.parent, tasks.c.groups, tasks.c.state)
         query = select(*group_columns, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
         query = query.where(tasks.c.run == run, ~IS_REPLACED).group_by(*group_columns).order_by(func.min(tasks.c.n))
-        names = {one.n: one.name for one in self._connection.execute(_select_maps(run))}
+        names = {row.n: row.name for row in self._connection.execute(_select_maps(run))}
         found: dict[str, list[TaskStateCount]] = {"": []}
         for parent, groups, *count in self._connection.execute(query):
             named = (group for group in _parse_groups(groups) if not group.endswith(MAP_GROUP_SUFFIX))
@@ -229,7 +229,7 @@ class TaskQueries:
             select(func.max(restore_points.c.number)),
             select(runs.c.restored_at).where(runs.c.id == run),
         )
-        number, *era = self._connection.execute(select(*(one.scalar_subquery() for one in subqueries))).one()
+        number, *era = self._connection.execute(select(*(subquery.scalar_subquery() for subquery in subqueries))).one()
         return ChangeCursor(number or 0, " ".join(map(str, (run, *era))))
 
     def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:

@@ -48,8 +48,8 @@ class WorkerQueries:
 
     def purge(self, now: datetime, max_rows: int) -> None:
         """Delete the workers that are no longer listed, and the longest-silent ones beyond `max_rows`."""
-        kept = select(workers.c.name).where(_is_recent(now)).order_by(workers.c.last_heartbeat_at.desc())
-        self._connection.execute(delete(workers).where(workers.c.name.not_in(kept.limit(max_rows))))
+        retained = select(workers.c.name).where(_is_recent(now)).order_by(workers.c.last_heartbeat_at.desc())
+        self._connection.execute(delete(workers).where(workers.c.name.not_in(retained.limit(max_rows))))
 
 
 def _is_recent(now: datetime) -> ColumnElement[bool]:

@@ -134,7 +134,7 @@ class TaskRow:
         )
 
     @property
-    def has_worked(self) -> bool:
+    def has_executed(self) -> bool:
         """Whether the task has had an attempt, or has succeeded without one, as in a run that continues another."""
         return self.attempt > 0 or self.state is TaskState.SUCCEEDED
 

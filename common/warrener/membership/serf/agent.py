@@ -379,8 +379,8 @@ class SerfAgentSupervisor:
         self._log_tail.append(line)
         log.debug("Serf agent output", line=line)
         if parse_joined_count(line):
-            for cured in (AgentProblemKind.SEED, AgentProblemKind.KEY):
-                self._logged_problems.pop(cured, None)
+            for resolved in (AgentProblemKind.SEED, AgentProblemKind.KEY):
+                self._logged_problems.pop(resolved, None)
         problem = parse_agent_problem(line)
         if problem is not None:
             self._log_problem(problem)

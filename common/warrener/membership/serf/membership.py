@@ -143,8 +143,8 @@ class SerfMembership(AsyncCloseable):
 
     async def set_tags(self, tags: Mapping[str, str | None]) -> None:
         values = {name: value for name, value in tags.items() if value is not None}
-        gone = [name for name, value in tags.items() if value is None]
-        await self._run_command(lambda serf: serf.set_tags(values, delete=gone), rejection_error=InvalidRequestError)
+        removed = [name for name, value in tags.items() if value is None]
+        await self._run_command(lambda serf: serf.set_tags(values, delete=removed), rejection_error=InvalidRequestError)
 
     async def close(self) -> None:
         self._closed = True

@@ -102,10 +102,10 @@ def build_placement(groups: Sequence[TaskGroup], assignments: Sequence[GroupAssi
 
 
 def fill_greedily(
-    groups: Sequence[TaskGroup], capacity: FreeCapacity, wanted: Iterable[tuple[int, int]]
+    groups: Sequence[TaskGroup], capacity: FreeCapacity, requests: Iterable[tuple[int, int]]
 ) -> Iterator[GroupAssignment]:
-    """Greedily place the tasks in `wanted`, which holds pairs of a group index and a task count."""
-    for k, tasks in wanted:
+    """Greedily place the tasks in `requests`, which holds pairs of a group index and a task count."""
+    for k, tasks in requests:
         candidate, remaining = groups[k].candidate, tasks
         while (
             remaining and (found := capacity.find_cheapest(candidate)) is not None and found[1] < groups[k].unplaced_ms

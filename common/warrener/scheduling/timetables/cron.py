@@ -91,8 +91,8 @@ class DaySet:
         if direction is SearchDirection.EARLIER:
             return _reverse_days(_reverse_days(self).shift_closed_days(_reverse_days(closed), SearchDirection.LATER))
         # In this addition, the carry bit runs through the closed days to the first open day.
-        carried = DaySet(closed.bits + (self & closed).bits)
-        return ((self | carried) - closed) & EVERY_DAY
+        shifted = DaySet(closed.bits + (self & closed).bits)
+        return ((self | shifted) - closed) & EVERY_DAY
 
 
 EVERY_DAY = DaySet.from_range(FIRST_DAY, LAST_DAY)
@@ -111,7 +111,7 @@ def _list_months() -> list[tuple[date, tuple[int, int]]]:
 DayFields = Literal["either", "both"]
 """Whether a day must match either or both of a cron expression's day-of-month and day-of-week fields."""
 
-_NICKNAMES = {
+_ALIASES = {
     "@hourly": "0 * * * *", "@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *", "@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *",
 }  # fmt: skip
@@ -164,7 +164,7 @@ def parse_cron(text: str) -> CronExpression:
     """
     if text.strip().lower() == "@reboot":
         raise ValueError("@reboot is not supported; start the workflow with `warrener workflows trigger`")
-    fields = _NICKNAMES.get(text.strip().lower(), text).upper().split()
+    fields = _ALIASES.get(text.strip().lower(), text).upper().split()
     if len(fields) != len(_COLUMNS):
         message = (
             f"a cron expression has five fields (minute, hour, day, month, weekday), but this one has {len(fields)}"

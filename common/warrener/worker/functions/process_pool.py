@@ -77,7 +77,7 @@ class CallProcessPool:
         try:
             request = {"function": function, "args": args, "progress": assignment.dispatch.progress}
             reply = await process.call(assignment, request)
-            reusable = not reply["worn"]
+            reusable = not reply["needs_restart"]
         finally:
             if reusable:
                 self._return_to_pool(process)

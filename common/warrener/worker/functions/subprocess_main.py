@@ -107,7 +107,7 @@ class _CallServer:
         while (request := self._read()) is not None:
             reply = self._execute(worker, request)
             needs_restart = not _reset_process_state() or _get_memory_bytes() - first_bytes > MAX_MEMORY_GROWTH_BYTES
-            self.send(reply | {"worn": needs_restart})
+            self.send(reply | {"needs_restart": needs_restart})
 
     def _execute(self, worker: Any, request: dict[str, Any]) -> dict[str, Any]:
         from warrener.worker import results

@@ -52,7 +52,7 @@ log = structlog.get_logger("warrener.worker")
 
 _BLOCKING_ADVICE = "await its slow operations, or make it a plain `def`"
 
-_FORCED_ISOLATION_REMARK = (
+_FORCED_ISOLATION_NOTE = (
     "workers stopped responding during earlier attempts, "
     "so this attempt ran in its own process; set isolate=True to do that for every call"
 )
@@ -267,7 +267,7 @@ class CallExecutor:
             raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(str(body.get("function", ""))))
         args, kwargs = function.bind(body.get("args", {}))
         if function.isolate or assignment.dispatch.isolated:
-            assignment.failure_note = "" if function.isolate else _FORCED_ISOLATION_REMARK
+            assignment.failure_note = "" if function.isolate else _FORCED_ISOLATION_NOTE
             try:
                 return await self._run_isolated(assignment, function.name, body.get("args", {}))
             except FunctionLoadError:

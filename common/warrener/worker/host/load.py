@@ -88,9 +88,9 @@ class LoadThrottle:
         """Add a sample, and return how many slots to keep empty. `taken` is the number of slots in use."""
         own = min(max(taken, 0), sample.cores)
         self._update_average(max(0.0, sample.runnable - own) / max(1, sample.cores), now_s)
-        wanted = self._compute_withheld_slots(slots, 1.0, sample.memory_free)
-        if wanted >= self.withheld:
-            self.withheld, self._quiet_since_s = wanted, None
+        target = self._compute_withheld_slots(slots, 1.0, sample.memory_free)
+        if target >= self.withheld:
+            self.withheld, self._quiet_since_s = target, None
         elif (
             self._compute_withheld_slots(slots, _HYSTERESIS_FACTOR, sample.memory_free / _HYSTERESIS_FACTOR)
             >= self.withheld
@@ -99,7 +99,7 @@ class LoadThrottle:
         elif self._quiet_since_s is None:
             self._quiet_since_s = now_s
         elif now_s - self._quiet_since_s >= _RESTORE_INTERVAL_S:
-            self.withheld = max(wanted, self.withheld - math.ceil(slots / _RESTORE_STEPS))
+            self.withheld = max(target, self.withheld - math.ceil(slots / _RESTORE_STEPS))
             self._quiet_since_s = now_s
         self.withheld = min(self.withheld, max(0, slots - self._thresholds().min_slots))
         return self.withheld

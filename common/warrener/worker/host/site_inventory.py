@@ -58,7 +58,7 @@ def scan_site(site: SiteLayout, kind: TaskKind) -> SiteInventory:
     """
     found: list[tuple[int, float, str]] = []
     if kind is TaskKind.ENV:
-        found = [(_ENVIRONMENT_BUILD_MS, stat.st_mtime, key) for key, stat in _iter_cache_entries(site.recipes_dir)]
+        found = [(_ENVIRONMENT_BUILD_MS, stat.st_mtime, key) for key, stat in _iter_cache_entries(site.env_links_dir)]
     elif kind is TaskKind.STAGE:
         found = [
             (stat.st_size // _TRANSFER_BYTES_PER_MS, stat.st_mtime, key)
@@ -83,8 +83,8 @@ def get_disk_usage_mib(directory: Path) -> tuple[int, int]:
 def register_environment(site: SiteLayout, key: str, path: Path) -> None:
     """Record that the site has the environment for a spec key. This is only a hint, so errors are ignored."""
     with suppress(OSError):
-        site.recipes_dir.mkdir(exist_ok=True)
-        with open_directory(site.recipes_dir) as directory:
+        site.env_links_dir.mkdir(exist_ok=True)
+        with open_directory(site.env_links_dir) as directory:
             os.symlink(path, key, dir_fd=directory)
 
 

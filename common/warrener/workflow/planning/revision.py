@@ -207,8 +207,8 @@ def _attach_to_parent(task: Json, parent: str) -> Json:
     if not isinstance(task, dict):
         return task
     needs = task.get("needs", [])
-    lacks = isinstance(needs, list) and parent not in needs
-    return {**task, "needs": [parent, *needs] if lacks else needs, "generated_by": parent}
+    is_missing_parent = isinstance(needs, list) and parent not in needs
+    return {**task, "needs": [parent, *needs] if is_missing_parent else needs, "generated_by": parent}
 
 
 def _add_generated_needs(task: Json, parent: str, replaced: Collection[str], added: Collection[str]) -> Json:

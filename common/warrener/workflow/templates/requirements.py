@@ -292,7 +292,7 @@ def _negate(truth: bool | None) -> bool | None:  # noqa: FBT001 - the argument i
     return None if truth is None else not truth
 
 
-def _combine(truths: Iterable[bool | None], *, is_or: bool) -> bool | None:
+def _combine(conditions: Iterable[bool | None], *, is_or: bool) -> bool | None:
     """Return the three-valued `or` of the values if `is_or` is true, and otherwise their `and`."""
-    found = set(truths)
+    found = set(conditions)
     return is_or if is_or in found else None if None in found else not is_or

@@ -65,14 +65,15 @@ def infer_final_state(
             -signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled in the batch system {row.reason}".strip()
         )
     if row.phase != "ended":
-        then = "the cause was not reported" if row.phase == "running" else "requeued"
+        consequence = "the cause was not reported" if row.phase == "running" else "requeued"
         return JobLost(
-            f"job {row.id} was interrupted in the batch system, and {then} ({row.reason or row.native_state})", True
+            f"job {row.id} was interrupted in the batch system, and {consequence} ({row.reason or row.native_state})",
+            True,
         )
-    how = "was terminated by the cluster" if row.termination_cause else "ended without reporting a result"
+    summary = "was terminated by the cluster" if row.termination_cause else "ended without reporting a result"
     where = f" on node {row.node}" if row.node else ""
     return JobLost(
-        f"job {row.id} {how}{where} ({row.native_state}){_format_log_suffix(log_tail)}",
+        f"job {row.id} {summary}{where} ({row.native_state}){_format_log_suffix(log_tail)}",
         row.termination_cause in ("preempted", "node_failure"),
     )
 
@@ -295,22 +296,22 @@ class BatchJobPoller:
     async def _evaluate(self, tracked_attempts: Sequence[TrackedAttempt]) -> Mapping[TrackedAttempt, JobStatus]:
         """Return the status of the given attempts, after saving any new verdicts."""
         states: dict[TrackedAttempt, JobStatus] = {}
-        concluded: dict[TrackedAttempt, JobStatus] = {}
+        inferred: dict[TrackedAttempt, JobStatus] = {}
         for attempt in tracked_attempts:
             status_files = attempt.status_files
             assert status_files is not None
             if (recorded := self._get_recorded_end(attempt, status_files)) is not None:
                 states[attempt] = recorded
             elif status_files.end is None:
-                concluded[attempt] = await self._evaluate_unfinished(attempt, status_files)
+                inferred[attempt] = await self._evaluate_unfinished(attempt, status_files)
             else:
-                concluded[attempt] = self._evaluate_external_stop(attempt, status_files, status_files.end)
-        if stopped := [attempt for attempt, state in concluded.items() if state is NEVER_STARTED]:
-            concluded |= await asyncio.to_thread(
+                inferred[attempt] = self._evaluate_external_stop(attempt, status_files, status_files.end)
+        if stopped := [attempt for attempt, state in inferred.items() if state is NEVER_STARTED]:
+            inferred |= await asyncio.to_thread(
                 lambda: {attempt: _close_unstarted(attempt, NEVER_STARTED) for attempt in stopped}
             )
-        states |= concluded
-        verdicts = {attempt: state for attempt, state in concluded.items() if isinstance(state, JobFinished | JobLost)}
+        states |= inferred
+        verdicts = {attempt: state for attempt, state in inferred.items() if isinstance(state, JobFinished | JobLost)}
         if verdicts and not await self._starter.is_fenced():
             states.update(await asyncio.to_thread(_save_verdicts, verdicts))
         return states

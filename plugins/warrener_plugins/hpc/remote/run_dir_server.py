@@ -182,8 +182,8 @@ class _AttemptFileOperations:
 
     def _commit_file(self, part: JobFile, file: JobFile) -> None:
         set_mode(self._work_dir.directory, part)
-        with open_regular_file(self._work_dir.directory / part.name) as whole:
-            os.fsync(whole.fileno())
+        with open_regular_file(self._work_dir.directory / part.name) as source:
+            os.fsync(source.fileno())
         with open_parent(self._work_dir.files_dir, file.name, create=True) as above:
             os.rename(self._work_dir.directory / part.name, PurePosixPath(file.name).name, dst_dir_fd=above)
 

@@ -36,9 +36,9 @@ from warrener_plugins.importers.dagman.submit_description import (
 T = TypeVar("T")
 
 DAG_DIR_ENV_VAR = "DAG_DIR"
-"""The environment variable that holds the DAG's directory. Its value comes from `params.folder`."""
+"""The environment variable that holds the DAG's directory. Its value comes from `params.source_dir`."""
 
-DAG_DIR_ENV: dict[str, Json] = {DAG_DIR_ENV_VAR: "{{ params.folder }}"}
+DAG_DIR_ENV: dict[str, Json] = {DAG_DIR_ENV_VAR: "{{ params.source_dir }}"}
 FINAL_ENV: dict[str, Json] = {
     "DAG_STATUS": "{{ 3 if run.aborted else 4 if run.cancelled else 2 if run.failed else 0 }}",
     "DAG_FAILED_COUNT": "{{ run.failed }}",
@@ -250,7 +250,7 @@ _NO_EXIT_CODE_REASON = "an imported sub-DAG node has no exit code"
 
 def build_sub_workflow_task(workflow: str) -> dict[str, Json]:
     """Return the task fields that run the given entry of `workflows`."""
-    return {"workflow": workflow, "params": {"folder": "{{ params.folder }}"}}
+    return {"workflow": workflow, "params": {"source_dir": "{{ params.source_dir }}"}}
 
 
 def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Json]:

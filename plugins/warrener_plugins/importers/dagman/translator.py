@@ -116,7 +116,7 @@ class DagTranslator:
 
     def _add_directory_param(self, definition: dict[str, Json]) -> dict[str, Json]:
         directory = {"type": "string", "default": str(self.directory.path), "description": "The directory of the DAG"}
-        return {"params": {"folder": directory}, **definition}
+        return {"params": {"source_dir": directory}, **definition}
 
     def charge_script_bytes(self, *scripts: str) -> None:
         """Count the size of generated scripts. Raise `InvalidWorkflowError` if the workflow becomes too large."""

@@ -229,13 +229,18 @@ def _build_recursive_flag(step: XmlElement) -> Argv:
 
 
 _FS_COMMANDS: Mapping[str, Callable[[XmlElement, Callable[[str], str]], Argv]] = {
-    "delete": lambda _, said: ["-rm", "-r", "-f", said("path")],
-    "mkdir": lambda _, said: ["-mkdir", "-p", said("path")],
-    "move": lambda _, said: ["-mv", said("source"), said("target")],
-    "chmod": lambda step, said: ["-chmod", *_build_recursive_flag(step), said("permissions"), said("path")],
-    "chgrp": lambda step, said: ["-chgrp", *_build_recursive_flag(step), said("group"), said("path")],
-    "touchz": lambda _, said: ["-touchz", said("path")],
-    "setrep": lambda _, said: ["-setrep", said("replication-factor"), said("path")],
+    "delete": lambda _, attribute: ["-rm", "-r", "-f", attribute("path")],
+    "mkdir": lambda _, attribute: ["-mkdir", "-p", attribute("path")],
+    "move": lambda _, attribute: ["-mv", attribute("source"), attribute("target")],
+    "chmod": lambda step, attribute: [
+        "-chmod",
+        *_build_recursive_flag(step),
+        attribute("permissions"),
+        attribute("path"),
+    ],
+    "chgrp": lambda step, attribute: ["-chgrp", *_build_recursive_flag(step), attribute("group"), attribute("path")],
+    "touchz": lambda _, attribute: ["-touchz", attribute("path")],
+    "setrep": lambda _, attribute: ["-setrep", attribute("replication-factor"), attribute("path")],
 }
 
 

@@ -17,7 +17,7 @@ from warrener_plugins.importers.base import make_unique_name
 from warrener_plugins.importers.oozie.document import XmlElement, parse_xml
 from warrener_plugins.importers.oozie.expressions import UntranslatableError
 
-DIRECTORY_PARAM = "folder"
+DIRECTORY_PARAM = "source_dir"
 """The parameter that the importer adds for the workflow's directory."""
 MAX_VALUE_LENGTH = 64 * 1024
 """The maximum number of characters in a property after its references are expanded."""
@@ -117,8 +117,8 @@ class WorkflowParameters:
         if name not in self.names:
             if len(self.names) >= MAX_PARAMETERS:
                 raise InvalidWorkflowError([f"the expressions use more than {MAX_PARAMETERS:,} properties"])
-            wanted = re.sub(r"\W", "_", name, flags=re.ASCII)[:50].lstrip("0123456789") or "value"
-            self.names[name] = make_unique_name(wanted, {DIRECTORY_PARAM, *self.names.values()}, "_")
+            base_name = re.sub(r"\W", "_", name, flags=re.ASCII)[:50].lstrip("0123456789") or "value"
+            self.names[name] = make_unique_name(base_name, {DIRECTORY_PARAM, *self.names.values()}, "_")
         return self.names[name]
 
     def get_value(self, name: str) -> str | None:

@@ -27,7 +27,7 @@ from warrener_services.cli.options import JsonOption
 if TYPE_CHECKING:
     from warrener.core.ids import RunId
     from warrener.db.base import Transaction
-    from warrener.maintenance.archive import ArchiveDamage, ArchiveReader
+    from warrener.maintenance.archive import ArchiveCorruption, ArchiveReader
 
 _MAX_LISTED_ERRORS = 10
 _RUN_BATCH_SIZE = 500
@@ -95,7 +95,7 @@ def list_archived(*, directory: ArchiveDirOption = None, as_json: JsonOption = F
         print_table(("RUN", "WORKFLOW", "OWNER", "STATE", "FINISHED"), rows)
     else:
         print_line(f"No archived runs in {_get_archive_dir(directory)}.")
-    _report_corruption(archived.damages)
+    _report_corruption(archived.corruptions)
 
 
 @archive.command()
@@ -114,7 +114,7 @@ def show(
     rows = archived.read_run(run)
     for row in rows:
         typer.echo(json.dumps(row, ensure_ascii=False))
-    _report_corruption(archived.damages)
+    _report_corruption(archived.corruptions)
     if not rows:
         raise InvalidRequestError(
             f"there is no run {run} in {_get_archive_dir(directory)}; "
@@ -141,7 +141,7 @@ def export(
     for _, rows in _select_runs(archived, runs, workflow, since, until):
         for row in rows:
             typer.echo(json.dumps(row, ensure_ascii=False))
-    _report_corruption(archived.damages)
+    _report_corruption(archived.corruptions)
 
 
 @archive.command()
@@ -166,7 +166,7 @@ def restore(
         raise InvalidRequestError("select the runs to restore by ID, or with --workflow, --since or --until")
     archived = ArchiveReader(_get_archive_dir(directory))
     _restore_runs(_select_runs(archived, runs, workflow, since, until), as_json=as_json)
-    _report_corruption(archived.damages)
+    _report_corruption(archived.corruptions)
 
 
 @archive.command("import")
@@ -213,9 +213,9 @@ def _select_runs(
         and (begin is None or str(row.get("finished_at")) >= begin)
         and (end is None or str(row.get("finished_at")) < end)
     ]
-    damages = len(archived.damages)
+    corruptions = len(archived.corruptions)
     for first in range(0, len(selected), _RUN_BATCH_SIZE):
-        del archived.damages[damages:]  # Each pass reports the same damage again.
+        del archived.corruptions[corruptions:]  # Each pass reports the same damage again.
         yield from archived.read_runs(set(selected[first : first + _RUN_BATCH_SIZE])).items()
 
 
@@ -259,14 +259,14 @@ def _restore_run(run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime, t
     return tx.retention.restore_run(run, validate_archived_rows(run, rows), now)
 
 
-def _report_corruption(damages: Sequence[ArchiveDamage]) -> None:
+def _report_corruption(corruptions: Sequence[ArchiveCorruption]) -> None:
     """If parts of the archive were unreadable, list them and exit with code 1."""
-    if not damages:
+    if not corruptions:
         return
-    print_stderr(f"warrener: skipped {len(damages)} damaged parts of the archive; everything else was read")
-    for damage in damages[:_MAX_LISTED_ERRORS]:
-        print_stderr(f"  {damage}")
-    if len(damages) > _MAX_LISTED_ERRORS:
+    print_stderr(f"warrener: skipped {len(corruptions)} damaged parts of the archive; everything else was read")
+    for corruption in corruptions[:_MAX_LISTED_ERRORS]:
+        print_stderr(f"  {corruption}")
+    if len(corruptions) > _MAX_LISTED_ERRORS:
         print_stderr("  …")
     raise typer.Exit(1)
 

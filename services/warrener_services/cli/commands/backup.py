@@ -76,8 +76,10 @@ def restore(
     settings = Settings.read()
     number = asyncio.run(restore_backup(settings, found))
     if as_json:
-        print_json(summary | {"incarnation": number})
+        print_json(summary | {"restore_number": number})
         return
-    print_line(f"Restored the backup from {found.manifest['at']} as incarnation {number}. You can start the services.")
+    print_line(
+        f"Restored the backup from {found.manifest['at']} (restore number {number}). You can start the services."
+    )
     lease_s = settings.lease.total_seconds()
     print_line(f"They wait up to {lease_s:.0f} s for attempts started after the backup to stop, then start new work.")

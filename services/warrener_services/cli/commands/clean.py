@@ -220,9 +220,9 @@ def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
 
 
 def _print_json_result(candidates: Sequence[Removal], done: CleanupResult) -> None:
-    gone = {item.candidate.name for item in done.removed}
+    removed = {item.candidate.name for item in done.removed}
     directories = [
-        {**_to_json(item.candidate), "reason": item.reason, "removed": item.candidate.name in gone}
+        {**_to_json(item.candidate), "reason": item.reason, "removed": item.candidate.name in removed}
         for item in candidates
     ]
     typer.echo(json.dumps({"directories": directories, "errors": done.errors}, indent=1))

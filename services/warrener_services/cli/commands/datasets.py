@@ -209,8 +209,8 @@ def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator
 
 
 def _format_state(view: PartitionView) -> str:
-    remarks = view.reason or ", ".join(f"{name} {result}" for name, result in view.checks.items() if result != "passed")
-    return format_one_line(f"{view.state} ({remarks})") if remarks else view.state
+    notes = view.reason or ", ".join(f"{name} {result}" for name, result in view.checks.items() if result != "passed")
+    return format_one_line(f"{view.state} ({notes})") if notes else view.state
 
 
 def _format_producer(view: PartitionView) -> str:

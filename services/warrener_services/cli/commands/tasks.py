@@ -167,10 +167,10 @@ def skip(
         raise InvalidRequestError(
             f"--output {output}: invalid JSON ({error}); a string needs quotes: '\"done\"'"
         ) from error
-    how = "as if the task had succeeded" if succeeded else "without the task"
+    effect = "as if the task had succeeded" if succeeded else "without the task"
     send_run_command(
         lambda client: client.skip(name, task, succeeded=succeeded, output=value, reason=reason),
-        f"{{}} continues {how}. To follow it: warrener status {{}} --watch", as_json=as_json,
+        f"{{}} continues {effect}. To follow it: warrener status {{}} --watch", as_json=as_json,
     )  # fmt: skip
 
 
@@ -287,7 +287,7 @@ def logs(
     run, task = require_run_and_task(run, task)
 
     both = stdout == stderr
-    streams = [name for name, wanted in (("stdout", stdout or both), ("stderr", stderr or both)) if wanted]
+    streams = [name for name, is_selected in (("stdout", stdout or both), ("stderr", stderr or both)) if is_selected]
     with open_client() as client:
         try:
             if full:

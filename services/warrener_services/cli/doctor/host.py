@@ -89,8 +89,8 @@ DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[Finding]]]
 HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("keys", check_keys),
     ("secrets", check_secrets),
-    *((f"{what} directory", partial(check_directory, what)) for what in ("state", "site", "archive")),
-    ("programs", check_executables),
+    *((f"{kind} directory", partial(check_directory, kind)) for kind in ("state", "site", "archive")),
+    ("executables", check_executables),
     ("resources", check_resource_limits),
 )
 """The checks of this module, with names so that a check that hangs can be identified."""
@@ -244,16 +244,16 @@ def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
     uv = shutil.which("uv", path=path)
     if uv is None and settings.venv_installer == "uv":
         yield fault(
-            "programs",
+            "executables",
             "WARRENER_VENV_INSTALLER is uv, but uv is not installed",
             "install uv, or change the setting to auto",
         )
     elif uv is None and settings.venv_installer == "auto":
         yield warning(
-            "programs", "uv is not installed, so environments are built with pip, which is slower", "install uv"
+            "executables", "uv is not installed, so environments are built with pip, which is slower", "install uv"
         )
     else:
-        yield ok("programs", f"Python {sys.version.split()[0]}{', uv' if uv else ''}")
+        yield ok("executables", f"Python {sys.version.split()[0]}{', uv' if uv else ''}")
 
 
 # Job resource limits

@@ -106,7 +106,7 @@ def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[s
         )  # fmt: skip
 
 
-_DISCOVERY_SUBJECT = "deployment"
+_DISCOVERY_SUBJECT = "installation"
 _DISCOVERY_TIMEOUT_S = 6.0
 """Enough for two queries of 2 s each, with a pause between them."""
 

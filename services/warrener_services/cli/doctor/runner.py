@@ -95,7 +95,7 @@ async def _resolve_settings(settings: Settings) -> tuple[Settings, list[Finding]
     try:
         return await _run_with_timeout(membership.check_discovery, settings)
     except Exception as error:  # noqa: BLE001 - the explicit settings can still be checked
-        return settings, [_build_error_finding("deployment", error)]
+        return settings, [_build_error_finding("installation", error)]
 
 
 async def _run_check(name: str, check: DoctorCheck, settings: Settings) -> list[Finding]:

@@ -124,11 +124,11 @@ async def check_mail(settings: Settings) -> list[Finding]:
 
 def evaluate_mail_servers(results: Sequence[SendResult]) -> Iterator[Finding]:
     """Yield a finding for each email server. A failing server is only a warning if another server works."""
-    works = any(result.status == "sent" for result in results)
+    was_sent = any(result.status == "sent" for result in results)
     for result in results:
         if result.status == "sent":
             yield ok(_MAIL_SUBJECT, result.detail)
-        elif works:
+        elif was_sent:
             yield warning(_MAIL_SUBJECT, result.detail, "another server is used until this one recovers")
         else:
             yield fault(_MAIL_SUBJECT, result.detail, "correct it; alerts wait in the database until then")

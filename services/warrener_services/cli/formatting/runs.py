@@ -296,13 +296,14 @@ def print_task(task: TaskDetailView) -> None:
     for note in _get_message_tail(task):
         print_line(f"         {note}")
     for attempt in task.attempts:
-        how = f", exit code {attempt.exit_code}" if attempt.exit_code is not None else ""
+        exit_detail = f", exit code {attempt.exit_code}" if attempt.exit_code is not None else ""
         on = f" on {attempt.worker}" if attempt.worker else ""
         because = (
             f": {format_failure_line(attempt.message, get_max_width(_MAX_MESSAGE_CHARS))}" if attempt.message else ""
         )
         print_line(
-            f"attempt {attempt.attempt}{on} ended {format_age(attempt.ended_at)} ({attempt.transition}{how}){because}"
+            f"attempt {attempt.attempt}{on} ended {format_age(attempt.ended_at)} "
+            f"({attempt.transition}{exit_detail}){because}"
         )
         if attempt.usage is not None:
             print_line(f"         it used {format_usage(attempt.usage)}")

@@ -143,7 +143,7 @@ async def stream_events(gateway: GatewayContext, name: str, page: EventPage) -> 
             page = await poll_event_page(gateway, name, page.offset, _KEEPALIVE_S)
 
 
-EVENT_PAGE_KIND = "watched/1"
+EVENT_PAGE_KIND = "event-page/1"
 _PUSH_TIMEOUT_S, _LEASE = 20.0, timedelta(seconds=30)
 _ALERT_AFTER_FAULTS = 5
 _DATA_LOSS_SUFFIX = " loses events"

@@ -52,7 +52,7 @@ class RunExplanationContext:
     def describe_open_circuit(self, task: TaskRow) -> str | None:
         """Describe the task's circuit breaker if it is open, and otherwise return `None`."""
         circuit = self.circuits.get(get_circuit_name(task.task_queue))
-        return circuit.describe_blockage() if circuit is not None and circuit.opened_at else None
+        return circuit.describe_block_reason() if circuit is not None and circuit.opened_at else None
 
     def get_wait(self, task: TaskRow, wait_type: WaitType | None) -> WaitRow | None:
         return None if wait_type is None else self.waits.get(format_wait_name(task.ref, wait_type))
@@ -291,8 +291,8 @@ def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:
     approve = task.policy.approve
     if approve is None or task.due_at is None:
         return ""
-    then = "is approved automatically" if approve.default == "approve" else "fails"
-    return f"; if nobody responds, it {then} at {format_time(task.due_at, now)}"
+    consequence = "is approved automatically" if approve.default == "approve" else "fails"
+    return f"; if nobody responds, it {consequence} at {format_time(task.due_at, now)}"
 
 
 def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunExplanationContext) -> str:

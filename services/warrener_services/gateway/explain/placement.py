@@ -223,10 +223,10 @@ class PlacementExplainer:
             parts.append(f"only {format_list(unavailable)}, can run it")
         elif up:
             full = "is full" if len(up) == 1 else "are full"
-            if lacks := next(
+            if missing := next(
                 filter(None, (candidate.need.describe_excess(node.free) for node in up if node.free.slots > 0)), None
             ):
-                full = f"{'has' if len(up) == 1 else 'have'} no capacity for {lacks[0]}"
+                full = f"{'has' if len(up) == 1 else 'have'} no capacity for {missing[0]}"
             state = f"{len(free):,} {'has' if len(free) == 1 else 'have'} free capacity" if free else full
             parts += [f"{len(matching) - len(up):,} unavailable or drained"] * (len(up) < len(matching))
             parts.append(f"{len(up):,} match{'es' * (len(up) == 1)} and {state}")

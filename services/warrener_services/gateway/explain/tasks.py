@@ -178,8 +178,8 @@ def explain_run_state(
 
 def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
     if run.not_before is not None:
-        behind = "; if this persists, run `warrener admin doctor`" * (run.not_before < now)
-        return f"It is scheduled to start at {format_time(run.not_before, now)}{behind}."
+        hint = "; if this persists, run `warrener admin doctor`" * (run.not_before < now)
+        return f"It is scheduled to start at {format_time(run.not_before, now)}{hint}."
     if run.waits_for == "quota":
         return (
             f"It is waiting to restart until {run.owner} has fewer unfinished runs than the `max_queued` quota allows."
@@ -286,10 +286,10 @@ def _explain_no_worker_at_site(
         )
     others = format_list(sorted({item.site for item in alive if _can_serve_queue(item, task.task_queue)}))
     targets = sorted({app for item in alive if (item.site, item.kind) == (site, task.kind) for app in item.apps})
-    instead = f" Jobs with the target {format_list(targets)} can run at that site." if targets else ""
+    alternative = f" Jobs with the target {format_list(targets)} can run at that site." if targets else ""
     return (
         f"{prefix}, only at {others}: {_suggest_worker_start(task)} and "
-        f"WARRENER_SITE={site}{_format_start_deadline(task, now)}.{instead}"
+        f"WARRENER_SITE={site}{_format_start_deadline(task, now)}.{alternative}"
     )
 
 
@@ -421,10 +421,12 @@ def _format_start_deadline(task: TaskRow, now: datetime) -> str:
 
 def _explain_dispatched(task: TaskRow, now: datetime) -> str:
     to = f"to {task.worker} " if task.worker else ""
-    then = "will be dispatched again" + (
+    consequence = "will be dispatched again" + (
         "" if task.policy.start_timeout_s is None else ", or expire if its start timeout (`start_timeout`) has passed"
     )
-    requeue_note = f"; if no worker starts it by {format_time(task.due_at, now)}, it {then}" if task.due_at else ""
+    requeue_note = (
+        f"; if no worker starts it by {format_time(task.due_at, now)}, it {consequence}" if task.due_at else ""
+    )
     return (
         f"It was dispatched {to}at {format_since(task.dispatched_at, now)} and is waiting for a worker to start "
         f"it{requeue_note}."
@@ -476,9 +478,9 @@ def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: date
             f"Its worker {task.worker} is not responding. Because of `on_lost: hold`, "
             "the task waits until that worker returns; cancel the run to abandon it."
         )
-    then = "the task will fail" if policy.on_lost == "fail" else "the task will be requeued"
+    consequence = "the task will fail" if policy.on_lost == "fail" else "the task will be requeued"
     when = f"at {format_time(task.due_at, now)}" if task.due_at else "when its lease expires"
-    return f"Its worker {task.worker} is not responding; unless the worker returns, {then} {when}."
+    return f"Its worker {task.worker} is not responding; unless the worker returns, {consequence} {when}."
 
 
 def _explain_cancelling(task: TaskRow, now: datetime) -> str:

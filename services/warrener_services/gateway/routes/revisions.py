@@ -87,7 +87,7 @@ async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Jso
         maps = tx.maps.get_progress(row.id)
         tasks = {task.name: task for task in tx.tasks.list_by_run(row.id, collapse_maps=True)}
         states = {name: task.state for name, task in tasks.items() if TaskFlag.OUTDATED not in task.flags}
-        started = {name for name, task in tasks.items() if task.has_worked or task.n in maps}
+        started = {name for name, task in tasks.items() if task.has_executed or task.n in maps}
         completed = [tasks[name] for name in list_completed_tasks(plan, states, started)]
         outputs = {
             task.name: list_item_outputs(tx, task) if task.n in maps else get_task_output(task) for task in completed

@@ -81,9 +81,9 @@ class MemberAlerts:
         for name, member in list(self._flapping.items()):
             if now - self._failures[name][-1] >= STABLE_AFTER:
                 del self._flapping[name]
-                gone = self._departed.get(name)
-                alerts.append(_build_flapping_resolution(member, gone))
-                if gone is MembershipEventType.FAILED:
+                departure = self._departed.get(name)
+                alerts.append(_build_flapping_resolution(member, departure))
+                if departure is MembershipEventType.FAILED:
                     alerts.append(_build_failed_alert(member))
         for name in [name for name, seen in self._failures.items() if now - seen[-1] > FLAP_WINDOW]:
             if name not in self._flapping:
@@ -125,12 +125,12 @@ def _build_flapping_alert(member: Member) -> Alert:
     )
 
 
-def _build_flapping_resolution(member: Member, gone: MembershipEventType | None) -> Alert:
+def _build_flapping_resolution(member: Member, departure: MembershipEventType | None) -> Alert:
     text = {
         MembershipEventType.FAILED: "has stopped flapping and remains down",
         MembershipEventType.LEFT: "has left the pool",
         None: "is stable again",
-    }[gone]
+    }[departure]
     return _build_member_alert(AlertKind.MEMBER_FLAPPING, member, text, resolved=True)
 
 

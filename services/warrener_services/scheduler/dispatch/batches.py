@@ -39,7 +39,7 @@ def send_dispatches(
 
     `dispatched` pairs each task with its expected run time in seconds, or None if that is unknown.
     """
-    light: dict[bool, list[TaskRow]] = {False: [], True: []}
+    batchable: dict[bool, list[TaskRow]] = {False: [], True: []}
     has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
     for row, seconds in dispatched:
         if (
@@ -48,7 +48,7 @@ def send_dispatches(
             and not row.templated
             and (seconds is None or seconds < long_s)
         ):
-            light[(not row.limits and row.policy.start_timeout_s is None) or is_direct(tick, row)].append(row)
+            batchable[(not row.limits and row.policy.start_timeout_s is None) or is_direct(tick, row)].append(row)
             has_history = has_history and seconds is not None
             continue
         tick.current_row = row.ref
@@ -62,7 +62,7 @@ def send_dispatches(
                 ttl=tick.config.dispatch_timeout if row.slots > 1 else None,
             )
     tick.current_row = None
-    for group in filter(None, light.values()):
+    for group in filter(None, batchable.values()):
         for batch in _split_into_batches(tick.state, group, task_queue, workers, has_history=has_history):
             send_batch(tick, batch, task_queue)
 
@@ -81,13 +81,13 @@ def _is_batchable_call(row: TaskRow) -> bool:
 
 
 def _split_into_batches(
-    state: SchedulerState, light: Sequence[TaskRow], task_queue: TaskQueue, workers: int, *, has_history: bool
+    state: SchedulerState, batchable: Sequence[TaskRow], task_queue: TaskQueue, workers: int, *, has_history: bool
 ) -> Iterator[list[TaskRow]]:
     mean = timedelta(seconds=state.attempts.queue_loads[task_queue].mean_s)
-    size = compute_batch_size(dispatches=len(light), workers=workers, mean=mean, has_history=has_history)
+    size = compute_batch_size(dispatches=len(batchable), workers=workers, mean=mean, has_history=has_history)
     batch: list[TaskRow] = []
     size_bytes = 0
-    for row in light:
+    for row in batchable:
         if batch and (len(batch) == size or size_bytes + len(row.spec) > MAX_BATCH_BYTES):
             yield batch
             batch, size_bytes = [], 0

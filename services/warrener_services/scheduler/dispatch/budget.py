@@ -44,7 +44,7 @@ class DispatchBudget:
         slots = max(1, total_slots - sum(held.values()))  # Reserves always leave at least one slot for other classes.
         self._in_flight = load.in_flight - count_reserved_in_flight(state, task_queue, len(self.sites))
         self._available_slots = self._total_slots = total_slots
-        self._may_start_alone = True
+        self._may_start_exclusively = True
         if state.peers.others:
             peer_demands = state.peers.get_queue_demands(task_queue, tick.now).values()
             self._available_slots -= sum(entry.in_flight for entry in peer_demands)
@@ -79,7 +79,7 @@ class DispatchBudget:
             state.schedule_poll(now + MIN_PUBLISH_INTERVAL)
         load.turn_since = min(load.turn_since or now, now) if turn == name else None
         is_ours = load.turn_since is not None and now - load.turn_since >= _TURN_SETTLE_TIME
-        self._may_start_alone = is_ours and not any(entry.taken for entry in allocations.values())
+        self._may_start_exclusively = is_ours and not any(entry.taken for entry in allocations.values())
         if turn is None:
             return min(known, divide_strict_slots(slots, allocations)[name])
         return max(allocations[name].share, allocations[name].next_slots) if is_ours else 0
@@ -102,7 +102,7 @@ class DispatchBudget:
         A task that is too large ever to satisfy this may start when no other unreserved slot is in use. If `is_boosted`
         is set, the starvation guard chose the task, and a single-slot task may then take a reserved slot.
         """
-        is_alone = self._may_start_alone and not self._in_flight + self.dispatched
+        is_alone = self._may_start_exclusively and not self._in_flight + self.dispatched
         return self.dispatched + slots <= self.credit.free or (is_boosted and slots == 1) or is_alone
 
     def exceeds_open_slots(self, slots: int, task_class: str) -> bool:

@@ -73,22 +73,22 @@ def dispatch_ready_tasks(tick: Tick) -> None:
     candidates = []
     for task_queue, group in ready_queues.groups.items():
         if group.queues:
-            is_crowded = state.attempts.queue_loads[task_queue].is_cut_short or ready_queues.wake(
+            is_contended = state.attempts.queue_loads[task_queue].is_cut_short or ready_queues.wake(
                 (BLOCKED_BY_CAPACITY, task_queue)
             )
-            fronts = ready_queues.list_heads(group)
-            if fronts and (workers := state.fleet.list_available(task_queue, tick.now)):
-                first = min([rank[2] for rank, _ in fronts])
+            heads = ready_queues.list_heads(group)
+            if heads and (workers := state.fleet.list_available(task_queue, tick.now)):
+                first = min([rank[2] for rank, _ in heads])
                 # Queue times and critical paths are comparable only within one task queue, so they are left out.
-                candidates.append(((first.level, first.deadline_at, first.ready_at), task_queue, workers, is_crowded))
+                candidates.append(((first.level, first.deadline_at, first.ready_at), task_queue, workers, is_contended))
             else:
                 state.attempts.queue_loads[task_queue].reservations = {}
                 state.attempts.queue_loads[task_queue].is_cut_short = False
     # The order matters because several task queues may compete for the same limit.
-    for _, task_queue, workers, is_crowded in sorted(candidates, key=itemgetter(0, 1)):
+    for _, task_queue, workers, is_contended in sorted(candidates, key=itemgetter(0, 1)):
         max_dispatches = get_circuit_allowance(tick, task_queue) if state.events.circuits else None
         if max_dispatches != 0:
-            _QueueDispatcher(tick, task_queue, workers, is_crowded=is_crowded, max_dispatches=max_dispatches).run()
+            _QueueDispatcher(tick, task_queue, workers, is_contended=is_contended, max_dispatches=max_dispatches).run()
 
 
 class _QueueDispatcher:
@@ -100,7 +100,7 @@ class _QueueDispatcher:
         task_queue: TaskQueue,
         workers: Sequence[WorkerRecord],
         *,
-        is_crowded: bool,
+        is_contended: bool,
         max_dispatches: int | None,
     ) -> None:
         """Set up the pass. `max_dispatches` is the number of tasks that an open circuit lets through, if any."""
@@ -109,7 +109,7 @@ class _QueueDispatcher:
         self._ready_queues = tick.state.ready_queues.groups[task_queue]
         self._load = tick.state.attempts.queue_loads[task_queue]
         self._budget = DispatchBudget(tick, task_queue, workers)
-        self._placer = TaskPlacer(tick, task_queue, workers, self._budget, is_crowded=is_crowded)
+        self._placer = TaskPlacer(tick, task_queue, workers, self._budget, is_contended=is_contended)
         self._dispatched: list[tuple[TaskRow, float | None]] = []
         self._queues_with_skips: list[ReadyQueue] = []
         self._steps = 0
@@ -146,16 +146,16 @@ class _QueueDispatcher:
 
     def _serve_next_queue(self) -> bool:
         """Try to dispatch from the ready queue that is next in order, and return whether the pass should continue."""
-        budget, fronts = self._budget, self._state.ready_queues.list_heads(self._ready_queues)
+        budget, heads = self._budget, self._state.ready_queues.list_heads(self._ready_queues)
         owed = (
-            [entry for entry in fronts if budget.get_reserved_free(entry[1].key.task_class)] if budget.reserves else ()
+            [entry for entry in heads if budget.get_reserved_free(entry[1].key.task_class)] if budget.reserves else ()
         )
         has_credit = budget.dispatched < budget.credit.total
-        if not owed and not (fronts and has_credit):
+        if not owed and not (heads and has_credit):
             return False
-        ready_queue = min(owed or fronts, key=itemgetter(0))[1]
+        ready_queue = min(owed or heads, key=itemgetter(0))[1]
         leading, period = ready_queue.key.tier, self._state.scheduling.policy.low_priority_share
-        waiting = {entry.key.tier for _, entry in fronts}
+        waiting = {entry.key.tier for _, entry in heads}
         if len(waiting) == 1 or not period or (owed and budget.reserves[ready_queue.key.task_class].strict):
             return self._serve_queue(ready_queue)
         owed_tier = self._ready_queues.starvation_guard.get_owed_priority(waiting, leading, period)
@@ -163,11 +163,11 @@ class _QueueDispatcher:
         if owed_tier is None:
             should_continue = self._try_dispatch(ready_queue, ready_queue.window.first)
         else:
-            low = min((entry for entry in fronts if entry[1].key.tier == owed_tier), key=itemgetter(0))[1]
+            low = min((entry for entry in heads if entry[1].key.tier == owed_tier), key=itemgetter(0))[1]
             if owed and not budget.leaves_reserves_free(low.key.need.slots, is_boosted=True):
                 return self._try_dispatch(ready_queue, ready_queue.window.first)
             should_continue = self._try_dispatch(
-                low, low.window.oldest, boosted_priority=max(entry.key.priority for _, entry in fronts)
+                low, low.window.oldest, boosted_priority=max(entry.key.priority for _, entry in heads)
             )
         # While a large task is waiting for slots, its turn has not ended, so the guard does not advance.
         if len(self._dispatched) > before and self._backfill is None:

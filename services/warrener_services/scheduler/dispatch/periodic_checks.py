@@ -164,12 +164,12 @@ def _iter_empty_nodes(workers: Iterable[WorkerRecord]) -> Iterator[PlacementNode
 
 def _alert_unmatched(tick: Tick) -> None:
     """Raise an alert for ready tasks that no known worker can run, and resolve it when that is no longer the case."""
-    state, firsts = tick.state, dict[str, TaskRow]()
+    state, first_tasks = tick.state, dict[str, TaskRow]()
     for ready_queue in state.ready_queues:
         if (ready_queue.key.requirements_digest or ready_queue.key.need != ONE_SLOT) and (
             row := ready_queue.window.first
         ) is not None:
-            firsts.setdefault(
+            first_tasks.setdefault(
                 _format_alert_subject(
                     ready_queue.key.task_queue,
                     row.site,
@@ -179,7 +179,7 @@ def _alert_unmatched(tick: Tick) -> None:
                 row,
             )
     before, state.queue_alerts.unmatched, budget = state.queue_alerts.unmatched, set(), MatchBudget()
-    for subject, row in islice(firsts.items(), _MAX_MATCH_CHECKS):
+    for subject, row in islice(first_tasks.items(), _MAX_MATCH_CHECKS):
         workers = [
             entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", parse_site_name(entry.site))
         ]

@@ -68,7 +68,7 @@ class PlacementFailure(NamedTuple):
 class TaskPlacer:
     """Finds workers for the tasks of one task queue during a dispatch pass.
 
-    `is_crowded` means that some of its ready queues are waiting for capacity on specific workers.
+    `is_contended` means that some of its ready queues are waiting for capacity on specific workers.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class TaskPlacer:
         workers: Sequence[WorkerRecord],
         budget: DispatchBudget,
         *,
-        is_crowded: bool,
+        is_contended: bool,
     ) -> None:
         self._tick = tick
         self._state = tick.state
@@ -89,7 +89,7 @@ class TaskPlacer:
         self._by_site = bool(budget.reserves) and (len(budget.sites) > 1 or bool(self._dedicated))
         self._places_all = (
             self._by_site
-            or (is_crowded and not self._is_call_queue)
+            or (is_contended and not self._is_call_queue)
             or bool(reservations.get_backfill_windows(tick, task_queue))
         )
         self._capacity: FreeCapacity | None = None

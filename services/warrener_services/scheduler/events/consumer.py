@@ -163,11 +163,11 @@ class EventConsumer:
         timestamp = MIN_DATETIME
         while True:
             timestamp = min(entries[0].at, journal.now) if entries else journal.now if is_last_page else timestamp
-            is_beyond = batches.loaded_until is not None and timestamp >= batches.loaded_until
+            is_after_loaded = batches.loaded_until is not None and timestamp >= batches.loaded_until
             if (due := batches.get_first_due(min(timestamp, batches.loaded_until or timestamp))) is not None:
                 if not self._flush_batch(due):
                     return False
-            elif is_beyond or not (entries or is_last_page):
+            elif is_after_loaded or not (entries or is_last_page):
                 return False
             elif entries:
                 self._handle_entry(entries.popleft())
@@ -367,10 +367,10 @@ class EventConsumer:
         now = self._journal.now
         if (free_at := self._get_next_allowed_at("throttle", now)) > now:
             self._blocked, self._retry_at = "its throttle rate limit is reached", free_at
-        elif obstacle := self._actions.get_block_reason():
+        elif block_reason := self._actions.get_block_reason():
             self._blocked, self._retry_at = (
-                obstacle,
-                now + (_SHORT_RETRY_DELAY if obstacle == BLOCKED_BY_LAST_RUN else SECOND),
+                block_reason,
+                now + (_SHORT_RETRY_DELAY if block_reason == BLOCKED_BY_LAST_RUN else SECOND),
             )
         return bool(self._blocked)
 

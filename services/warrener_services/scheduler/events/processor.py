@@ -299,7 +299,7 @@ class EventProcessor:
         due = journal.rows.waits.list_due(journal.now, limit, ("owner", paused) if paused else None)
         if busy and may_reorder:
             for column in ("owner", "root"):
-                excluded = [value for its, value in busy if its == column][-_MAX_EXCLUDED:]
+                excluded = [value for busy_column, value in busy if busy_column == column][-_MAX_EXCLUDED:]
                 due += journal.rows.waits.list_due(journal.now, limit, (column, excluded))
             due = [*{wait.name: wait for wait in due if wait.owner not in paused}.values()]
         if paused and not due:

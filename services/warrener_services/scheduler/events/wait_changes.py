@@ -41,9 +41,9 @@ class WaitChangeSet:
         rows.waits.put(*changed)
         rows.interests.delete(old - new)
         rows.interests.put(*sorted(new - old), keep_existing=True)
-        heirs: Collection[str] = {row.key for row in old ^ new if row.topic == INHERITANCE_TOPIC}
+        inheritors: Collection[str] = {row.key for row in old ^ new if row.topic == INHERITANCE_TOPIC}
         for _ in range(_MAX_INHERITANCE_DEPTH):
-            heirs = heirs and _propagate_priority(self._journal, heirs)
+            inheritors = inheritors and _propagate_priority(self._journal, inheritors)
 
 
 def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[WaitRow]:
@@ -59,17 +59,17 @@ def _collect_interests(waits: Iterable[WaitRow]) -> set[WaitInterestRow]:
     return {WaitInterestRow(name, key, wait.name) for wait in waits for name, key in json.loads(wait.interests)}
 
 
-def _propagate_priority(journal: EventJournal, heirs: Collection[str]) -> set[str]:
-    """Update the inherited priorities of `heirs`, and notify the schedulers of their runs.
+def _propagate_priority(journal: EventJournal, inheritors: Collection[str]) -> set[str]:
+    """Update the inherited priorities of `inheritors`, and notify the schedulers of their runs.
 
     Return the runs and tasks that inherit from the changed runs in turn.
     """
     rows = journal.rows
     old, new = (
-        rows.inherited_urgencies.get(heirs),
-        {name: InheritedUrgencyRow(name, *item) for name, item in rows.compute_inherited_urgencies(heirs).items()},
+        rows.inherited_urgencies.get(inheritors),
+        {name: InheritedUrgencyRow(name, *item) for name, item in rows.compute_inherited_urgencies(inheritors).items()},
     )
-    changed = sorted(name for name in heirs if old.get(name) != new.get(name))
+    changed = sorted(name for name in inheritors if old.get(name) != new.get(name))
     rows.inherited_urgencies.delete(name for name in changed if name not in new)
     rows.inherited_urgencies.put(*(new[name] for name in changed if name in new))
     for run, _, n in (name.partition("/") for name in changed):

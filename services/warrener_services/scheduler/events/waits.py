@@ -53,7 +53,7 @@ def check_waits(
     """
     by_owner_s, by_run_s = defaultdict[str, float](float), defaultdict[str, float](float)
     check_context, waits, reads = CheckContext(journal, sensors), WaitChangeSet(journal, due), set[DatasetReadRow]()
-    in_turn = sorted(
+    ordered = sorted(
         due,
         key=lambda item: (
             ("owner", item.owner) in deprioritized,
@@ -64,7 +64,7 @@ def check_waits(
             item.n,
         ),
     )
-    for wait in in_turn:
+    for wait in ordered:
         started_s = journal.cpu_clock()
         conditions = json.loads(wait.conditions)
         results = _check_conditions(check_context, wait, conditions)

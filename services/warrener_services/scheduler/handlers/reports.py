@@ -322,12 +322,12 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
         state.history.record(row.workflow, get_history_name(row), seconds)
 
 
-def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
+def record_progress(tick: Tick, row: TaskRow, report: ProgressReport) -> None:
     """Save a running attempt's progress and emit an event, if the progress has changed."""
     known = tick.state.attempts.progress.get(row.ref)
-    if known is not None and (known.fraction, known.message) == (reported.fraction, reported.message):
+    if known is not None and (known.fraction, known.message) == (report.fraction, report.message):
         return
-    tick.state.attempts.progress[row.ref] = current = _to_known_progress(tick, reported)
+    tick.state.attempts.progress[row.ref] = current = _to_known_progress(tick, report)
     tick.attempts.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
     tick.outbox.add_event_field(row, "progress", _serialize_progress(current))
     tick.outbox.add_task_event(row)
@@ -347,14 +347,14 @@ def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
         tick.outbox.add_event_field(row, "usage", used)
 
 
-def _to_known_progress(tick: Tick, reported: ProgressReport) -> ProgressSnapshot:
-    ends_at = None if reported.remaining_s is None else tick.now + timedelta(seconds=reported.remaining_s)
+def _to_known_progress(tick: Tick, report: ProgressReport) -> ProgressSnapshot:
+    ends_at = None if report.remaining_s is None else tick.now + timedelta(seconds=report.remaining_s)
     return ProgressSnapshot(
-        fraction=reported.fraction,
-        message=reported.message,
+        fraction=report.fraction,
+        message=report.message,
         at=tick.now,
         ends_at=ends_at,
-        is_waiting=reported.is_waiting,
+        is_waiting=report.is_waiting,
     )
 
 

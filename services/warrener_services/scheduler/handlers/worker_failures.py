@@ -88,7 +88,7 @@ def record_worker_crash(tick: Tick, row: TaskRow) -> bool:
     return True
 
 
-def fail_as_poison(tick: Tick, row: TaskRow, proof: str = "") -> None:
+def fail_as_poison(tick: Tick, row: TaskRow, evidence: str = "") -> None:
     """Fail a task because it has crashed several worker instances."""
     crashes = tick.state.crashes.by_task.get(row.ref, ())
     names = ", ".join(dict.fromkeys(entry.worker for entry in crashes))
@@ -99,7 +99,7 @@ def fail_as_poison(tick: Tick, row: TaskRow, proof: str = "") -> None:
         row,
         Transition.FAIL,
         cause=FailureCause.POISON,
-        message=f"{message}; when run in isolation, {proof}" if proof else message,
+        message=f"{message}; when run in isolation, {evidence}" if evidence else message,
     )
 
 
@@ -142,8 +142,8 @@ def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
     held_tasks = tick.attempts.of_dead_workers.get(row.instance_id)
     if held_tasks is None:  # Computed once per tick, because an instance may have held thousands of attempts.
         held = {other.ref for other in tick.state.attempts.in_flight.values() if other.instance_id == row.instance_id}
-        died = tick.state.crashes.list_tasks(row.instance_id)
-        held_tasks = tick.attempts.of_dead_workers[row.instance_id] = held | died
+        crashed_tasks = tick.state.crashes.list_tasks(row.instance_id)
+        held_tasks = tick.attempts.of_dead_workers[row.instance_id] = held | crashed_tasks
     return held_tasks
 
 

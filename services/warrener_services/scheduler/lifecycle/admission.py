@@ -283,9 +283,9 @@ class OriginSlots:
         origins = {slot.run: (slot.schedule, slot.origin) for slot in stored}
         waits_for = {slot.run: slot.waits_for for slot in stored}
         priorities = {slot.run: slot.queue_priority or 0 for slot in stored}
-        wanted = set(names)
+        requested = set(names)
         for run in (*tick.runs.new.values(), *tick.runs.changed.values()):
-            if run.origin is not None and (name := run.origin_schedule) in wanted:
+            if run.origin is not None and (name := run.origin_schedule) in requested:
                 origins[run.id], waits_for[run.id] = (name, run.origin), run.waits_for
                 priorities[run.id] = run.queue_priority or 0
                 if run.is_finished and run.id not in granted:
@@ -503,7 +503,7 @@ def _get_logical_time(run: RunRow) -> datetime:
     return run.logical_time or run.accepted_at
 
 
-def deployment_problems(tick: Tick, definition: WorkflowDefinition) -> list[str]:
+def check_installation_support(tick: Tick, definition: WorkflowDefinition) -> list[str]:
     """Return why this installation cannot run a valid definition, checking its limits and sub-workflow targets."""
     return [*tick.config_files.check_child_jobs(definition), *_check_limits(tick, definition)]
 

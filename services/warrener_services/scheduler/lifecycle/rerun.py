@@ -57,7 +57,7 @@ from warrener_services.scheduler.lifecycle.task_updates import update_item_specs
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
 from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
-from warrener_services.scheduler.tick.runs import OutdatedAdditions
+from warrener_services.scheduler.tick.runs import OutdatedGeneratedTasks
 from warrener_services.scheduler.tick.tick import Tick
 
 _TASK_REFERENCE_PATTERN = re.compile(r"\btasks\s*[.\[]")
@@ -124,8 +124,8 @@ class RunGraph:
         A cleanup task that is waiting for its dependencies again is excluded, because it was reopened together with the
         task that it cleans up after.
         """
-        worked = [row for row in self.rows.values() if row.has_worked and is_cleanup(row) and not is_reader(row)]
-        started = {row.n for row in worked} | {row.parent for row in worked if row.parent is not None}
+        executed = [row for row in self.rows.values() if row.has_executed and is_cleanup(row) and not is_reader(row)]
+        started = {row.n for row in executed} | {row.parent for row in executed if row.parent is not None}
         started = {n for n in started if not is_joining(self.rows[n])}
         return {n for n in started if (self.rows[n].state, self.rows[n].cause) != (TaskState.SKIPPED, SkipReason.NEED)}
 
@@ -404,13 +404,13 @@ def reopen_tasks(
 
 def _mark_generated_tasks_outdated(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
     """Mark the tasks that reopened tasks had generated for `remove_outdated_tasks`, and return their names."""
-    adders = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
+    generators = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
     is_in_parts = run.id in tick.state.runs.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
-    text = tick.runs.get_definition(run.digest) if adders and not is_in_parts else None
+    text = tick.runs.get_definition(run.digest) if generators and not is_in_parts else None
     added = {} if text is None else group_generated_tasks(json.loads(text))
-    if adders := adders & added.keys():
-        tick.runs.outdated_additions.setdefault(run.id, OutdatedAdditions()).adders |= adders
-    return {name for adder in adders for name in added[adder]}
+    if generators := generators & added.keys():
+        tick.runs.outdated_generated_tasks.setdefault(run.id, OutdatedGeneratedTasks()).generators |= generators
+    return {name for generator in generators for name in added[generator]}
 
 
 def _apply_finished_dependencies(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int], outdated: set[str]) -> None:
@@ -420,7 +420,7 @@ def _apply_finished_dependencies(tick: Tick, run: RunRow, graph: RunGraph, rerun
         if upstream in rerun or n not in rerun or not is_joining(row) or not _is_need_resolved(tick, need, condition):
             continue
         if row.name in outdated:
-            tick.runs.outdated_additions[run.id].held_back.append((need, condition, row))
+            tick.runs.outdated_generated_tasks[run.id].held_back.append((need, condition, row))
         else:
             apply_upstream_result(tick, need, condition, row)
 

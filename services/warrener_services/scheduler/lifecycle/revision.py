@@ -36,7 +36,7 @@ from warrener.workflow.planning.revision import (
     has_work_changed,
 )
 from warrener.workflow.planning.submission import get_run_context
-from warrener_services.scheduler.lifecycle.admission import deployment_problems, get_queue_priority
+from warrener_services.scheduler.lifecycle.admission import check_installation_support, get_queue_priority
 from warrener_services.scheduler.lifecycle.expansion import (
     LARGE_RUN_TASKS,
     build_task_row,
@@ -82,7 +82,7 @@ class RunRevision:
     paths_s: Mapping[str, float]
     changed: frozenset[str]
     """The names of the new and changed tasks."""
-    reworked: frozenset[str]
+    changed_work: frozenset[str]
     """The subset of `changed` whose results would differ."""
     deadline_at: datetime
     """The deadline of the parent task, if this is a child run."""
@@ -142,7 +142,7 @@ def revise_run(
     rows = {row.name: row for row in graph.rows.values() if row.parent is None}
     started = {name for name, row in rows.items() if _has_started(row)}
     outdated = {name for name in rows.keys() & revision.after.keys() if TaskFlag.OUTDATED in rows[name].flags}
-    reworked = revision.reworked | outdated
+    changed_work = revision.changed_work | outdated
     named = started & (revision.changed | outdated) & {*detail.get("must", ())}
     _reject_started_tasks(tick, revision, [rows[name] for name in sorted(named)])
     new = {task.n: revision.build_task_row(name) for name, task in revision.after.items() if name not in rows}
@@ -152,7 +152,7 @@ def revise_run(
     opened = {revision.after[name].n for name in revision.changed - started}
     if rerun is not None:
         opened |= new_graph.collect_downstream(
-            {*rerun, *(rows[name].n for name in reworked & started if not overrides)}
+            {*rerun, *(rows[name].n for name in changed_work & started if not overrides)}
         )
     if (torn_down := new_graph.torn_down - opened) and torn_down & (needed := new_graph.add_cleaned_up_tasks(opened)):
         opened = needed  # A new or changed task uses a resource that was already cleaned up.
@@ -171,7 +171,7 @@ def revise_run(
         if row.state is TaskState.READY and row.ready_at
     ]
     _adopt_revision(tick, run, revision)
-    respecified = {revision.after[name].n for name in reworked} & opened
+    respecified = {revision.after[name].n for name in changed_work} & opened
     for task in revision.after.values():
         if task.n in respecified and task.items:
             save_items(tick, run.id, task.n, task.items)
@@ -179,7 +179,7 @@ def revise_run(
     for n in opened - new.keys():
         _replace_task_spec(tick, new_graph.rows[n], revision)
     unchanged = [row for name, row in rows.items() if name in revision.after and row.n not in opened]
-    maps = _update_continuing_tasks(tick, revision, unchanged, reworked)
+    maps = _update_continuing_tasks(tick, revision, unchanged, changed_work)
     _update_edges(tick, run, graph, new_graph)
     removed = [rows[name] for name in revision.before if name in rows and name not in revision.after]
     removals = {row.n: partial(_skip_removed_task, tick, run, row) for row in removed if row.n in opened}
@@ -263,7 +263,7 @@ def _reject_stale_revision(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -
 
 
 def _update_continuing_tasks(
-    tick: Tick, revision: RunRevision, rows: Iterable[TaskRow], reworked: Collection[str]
+    tick: Tick, revision: RunRevision, rows: Iterable[TaskRow], changed_work: Collection[str]
 ) -> set[int]:
     """Apply as much of a revision as possible to tasks that are not reopened, and return the open maps among them."""
     maps = set()
@@ -276,7 +276,7 @@ def _update_continuing_tasks(
             _replace_task_spec(tick, row, revision)
         else:
             copy_urgency(tick, row, revision.build_task_row(row.name))
-        if row.name in reworked:
+        if row.name in changed_work:
             tick.tasks.set_flag(row, TaskFlag.OUTDATED)
         if tick.state.maps.get(row.ref) is not None:
             maps.add(row.n)
@@ -361,13 +361,17 @@ def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str
     changed = frozenset(
         name for name, task in after.items() if name not in before or has_plan_changed(before[name], task)
     )
-    reworked = frozenset(name for name in changed if name not in before or has_work_changed(before[name], after[name]))
+    changed_work = frozenset(
+        name for name in changed if name not in before or has_work_changed(before[name], after[name])
+    )
     try:  # Apply the targets file only after the comparison, or a change to that file would mark every job as changed.
         new = tick.prepare_plan(new)
     except InvalidWorkflowError as error:
         raise InvalidStateError(str(error)) from error
     after = {task.name: task for task in new.renumber(numbers).tasks}
-    return RunRevision(revised, definition, before, after, paths_s, changed, reworked, get_parent_deadline(tick, run))
+    return RunRevision(
+        revised, definition, before, after, paths_s, changed, changed_work, get_parent_deadline(tick, run)
+    )
 
 
 def _plan_run(tick: Tick, run: RunRow) -> tuple[WorkflowDefinition, RunPlan]:
@@ -409,7 +413,7 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
         close_map(tick, row.ref)
         discard_items(tick, row)
     source = revision.build_task_row(row.name)
-    if row.name in revision.reworked or TaskFlag.OUTDATED in row.flags:
+    if row.name in revision.changed_work or TaskFlag.OUTDATED in row.flags:
         tick.tasks.reset_resume_point(row)
     reset_wait_state(tick, row, task.spec if task.is_unresolved else {})
     if row.state is TaskState.READY:
@@ -495,10 +499,10 @@ def remove_outdated_tasks(tick: Tick, run: RunRow) -> None:
     skipped. They are kept only if the run is invalid without them, for example because a task that an operator added
     depends on one.
     """
-    while (outdated := tick.runs.outdated_additions.pop(run.id, None)) is not None:
+    while (outdated := tick.runs.outdated_generated_tasks.pop(run.id, None)) is not None:
         definition = json.loads(tick.runs.get_definition(run.digest) or "{}")
-        for adder in sorted(outdated.adders):
-            definition = add_generated_tasks(definition, adder, {"tasks": {}})
+        for generator in sorted(outdated.generators):
+            definition = add_generated_tasks(definition, generator, {"tasks": {}})
         try:
             smaller = WorkflowDefinition.parse(definition, add_converters=False)
             tick.runs.save_definition(smaller)
@@ -534,8 +538,8 @@ def _with_generated(tick: Tick, run: RunRow, text: str, parent: str, output: Jso
         InvalidWorkflowError: If the generated tasks are invalid. Problems that the run already had are ignored.
     """
     definition = WorkflowDefinition.parse(add_generated_tasks(json.loads(text), parent, output), add_converters=False)
-    if problems := deployment_problems(tick, definition):
-        known = set(deployment_problems(tick, WorkflowDefinition.load_stored(text)))
+    if problems := check_installation_support(tick, definition):
+        known = set(check_installation_support(tick, WorkflowDefinition.load_stored(text)))
         problems = [problem for problem in problems if problem not in known]
     grown = definition.definition
     added = {

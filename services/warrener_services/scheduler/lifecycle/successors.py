@@ -174,7 +174,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row:
     if condition in (ON_EACH, ON_STARTED) and has_map_items(tick, need):
         verdict = EdgeVerdict.SATISFIED  # The edge is satisfied once the map has items, whatever the map's result is.
     else:
-        has_started = condition != ON_STARTED or need.has_worked
+        has_started = condition != ON_STARTED or need.has_executed
         verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
     tick.tasks.mark_dirty(row)
     row.unmet_needs -= 1

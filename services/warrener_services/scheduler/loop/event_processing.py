@@ -94,11 +94,11 @@ class EventProcessorLoop:
                 )
 
     def _send_sensor_checks(self, tasks: asyncio.TaskGroup) -> None:
-        wanted, fleet, now = self._processor.sensors.requests, self._engine.state.fleet, self._clock.now()
+        requests, fleet, now = self._processor.sensors.requests, self._engine.state.fleet, self._clock.now()
         groups = defaultdict[tuple[str, str | None, str | None], list[str]](list)
         for name in (name for batch in (*self._in_flight, self._results) for name in batch):
-            wanted.pop(name, None)
-        for name, entry in wanted.items():
+            requests.pop(name, None)
+        for name, entry in requests.items():
             groups[entry[1:]].append(name)
         for (task_queue, site, circuit), names in groups.items():
             eligible = [
@@ -113,17 +113,17 @@ class EventProcessorLoop:
                 else len(names)
             )
             for first in range(0, len(names), MAX_SENSOR_CHECKS)[: max(0, capacity)]:
-                batch = {name: wanted.pop(name) for name in names[first : first + MAX_SENSOR_CHECKS]}
+                batch = {name: requests.pop(name) for name in names[first : first + MAX_SENSOR_CHECKS]}
                 if eligible:  # If no worker is eligible, the checks are dropped, and their waits request them again.
                     self._in_flight.append(batch)
                     tasks.create_task(self._request_checks(self._config.rng.choice(eligible), batch))
 
-    async def _request_checks(self, worker: WorkerRecord, wanted: Mapping[str, SensorRequest]) -> None:
+    async def _request_checks(self, worker: WorkerRecord, requests: Mapping[str, SensorRequest]) -> None:
         config = self._config
         request = SensorCheckRequest(
             instance_id=worker.instance_id,
             token=new_token(config.rng),
-            checks=[entry.check for entry in wanted.values()],
+            checks=[entry.check for entry in requests.values()],
         )
         try:
             response = await request_reply(
@@ -136,12 +136,12 @@ class EventProcessorLoop:
                 signer=config.keys.signer,
                 direct_queue=get_worker_control_queue(worker.name, worker.instance_id).name,
             )
-            results = zip(wanted.items(), response.results, strict=False)
+            results = zip(requests.items(), response.results, strict=False)
             self._results |= {name: (entry, result) for (name, entry), result in results if _is_valid_result(result)}
         except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
             pass  # The waits request these checks again.
         finally:
-            self._in_flight.remove(wanted)
+            self._in_flight.remove(requests)
             self.signal.set()
 
 

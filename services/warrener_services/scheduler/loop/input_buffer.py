@@ -66,14 +66,14 @@ class InputBuffer:
             self.add(await self._subscription.receive(_RECEIVE_BATCH_SIZE))
             self._wakeup.set()
 
-    def take_batch(self, limit: int, light_bytes: int = 0) -> list[Delivery]:
+    def take_batch(self, limit: int, small_bytes: int = 0) -> list[Delivery]:
         """Remove and return up to `limit` messages, or fewer if they are large. The caller must acknowledge them.
 
-        Beyond `limit`, more messages are added as long as the batch is smaller than `light_bytes`.
+        Beyond `limit`, more messages are added as long as the batch is smaller than `small_bytes`.
         """
         picked: list[Delivery] = []
         size_bytes = 0
-        while self._waiting and size_bytes < (_MAX_BATCH_BYTES if len(picked) < limit else light_bytes):
+        while self._waiting and size_bytes < (_MAX_BATCH_BYTES if len(picked) < limit else small_bytes):
             picked.append(heapq.heappop(self._waiting).delivery)
             size_bytes += len(picked[-1].body)
         return picked

@@ -181,12 +181,12 @@ class SchedulerService:
         control_queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "heartbeat", "member", "wake")
         queues = [DEAD_LETTER_QUEUE, control_queue, *(get_report_queue(shard) for shard in sorted(epochs))]
         async with AsyncExitStack() as stack:
-            reported = await self._subscribe_with_retry(queues, prefetch=PREFETCH)
-            stack.push_async_callback(reported.close)
-            submitted = await self._subscribe_with_retry([SUBMISSIONS_QUEUE], prefetch=SUBMISSIONS_PREFETCH)
-            stack.push_async_callback(submitted.close)
+            reports = await self._subscribe_with_retry(queues, prefetch=PREFETCH)
+            stack.push_async_callback(reports.close)
+            submissions = await self._subscribe_with_retry([SUBMISSIONS_QUEUE], prefetch=SUBMISSIONS_PREFETCH)
+            stack.push_async_callback(submissions.close)
             tasks = await stack.enter_async_context(asyncio.TaskGroup())
-            buffers = InputBuffer(reported, wakeup), InputBuffer(submitted, wakeup)
+            buffers = InputBuffer(reports, wakeup), InputBuffer(submissions, wakeup)
             planner = LargeRunPlanner(self._engine, self._planning_runner, self._clock, wakeup.set)
             allocator = LimitAllocator(self._engine, self._store, epochs, wakeup.set)
             coroutines = (
@@ -211,8 +211,8 @@ class SchedulerService:
 
     async def _run_ticks(
         self,
-        reported: InputBuffer,
-        submitted: InputBuffer,
+        reports: InputBuffer,
+        submissions: InputBuffer,
         planner: LargeRunPlanner,
         allocator: LimitAllocator,
         wakeup: asyncio.Event,
@@ -231,8 +231,8 @@ class SchedulerService:
                     self._store,
                     self._clock,
                     publisher,
-                    reported=reported,
-                    submitted=submitted,
+                    reports=reports,
+                    submissions=submissions,
                     wakeup=wakeup,
                     load=self._load,
                     plan_large_run=planner.request,

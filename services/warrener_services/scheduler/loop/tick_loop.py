@@ -72,8 +72,8 @@ class TickLoop:
         clock: Clock,
         publisher: OutboxPublisher,
         *,
-        reported: InputBuffer,
-        submitted: InputBuffer,
+        reports: InputBuffer,
+        submissions: InputBuffer,
         wakeup: asyncio.Event,
         load: Callable[[], Awaitable[object]],
         plan_large_run: Callable[[RunId], object],
@@ -87,7 +87,7 @@ class TickLoop:
         `signal_events` wakes the event processor.
         """
         self._engine, self._store, self._clock, self._publisher = engine, store, clock, publisher
-        self._reports, self._submissions, self._wakeup, self._load = reported, submitted, wakeup, load
+        self._reports, self._submissions, self._wakeup, self._load = reports, submissions, wakeup, load
         self._plan_large_run = plan_large_run
         self._request_rebalance = request_rebalance
         self._signal_events = signal_events
@@ -269,7 +269,7 @@ class TickLoop:
             ) from error
         for delivery in deliveries:
             for part in split_reports(delivery):
-                await self._handle_alone(part)
+                await self._handle_individually(part)
 
     async def _quarantine_and_reload(self, error: Exception) -> bool:
         """Reload the state after a failed tick, and return whether a row caused the failure and was quarantined.
@@ -284,7 +284,7 @@ class TickLoop:
             log.error("cannot process database row", row=str(culprit), exc_info=error)
         return culprit is not None
 
-    async def _handle_alone(self, delivery: Delivery) -> None:
+    async def _handle_individually(self, delivery: Delivery) -> None:
         """Try one message up to three times, and then dead-letter it. A hint is dropped after its first failure."""
         if delivery.kind in HINT_KINDS:
             if reason := await self._try_message(delivery):

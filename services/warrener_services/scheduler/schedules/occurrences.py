@@ -139,7 +139,7 @@ class OccurrenceBatch:
             params = render_schedule_params(schedule, occurrence.logical_time, work)
             task_class = None if backfill is None else backfill.task_class or BACKFILL_CLASS
             request = RunSubmission(
-                key="fire", params=params, logical_time=occurrence.logical_time, task_class=task_class
+                key="occurrence", params=params, logical_time=occurrence.logical_time, task_class=task_class
             )
             run = planner.create_run(
                 deployed.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=deployed.project

@@ -40,7 +40,7 @@ BlockCondition = tuple[str, str]
 """One of the `BLOCKED_BY_*` constants, and the name of the limit or task queue that it refers to."""
 BLOCKED_BY_LIMIT = "limit"
 BLOCKED_BY_RATE = "rate"
-BLOCKED_BY_CAPACITY = "room"
+BLOCKED_BY_CAPACITY = "capacity"
 BLOCKED_BY_MATCH = "match"
 BLOCKED_BY_PAUSE = "pause"
 BLOCKED_BY_RESERVE = "reserve"
@@ -206,7 +206,7 @@ class ReadyQueues:
         if shares is not None:
             self.share_usage.weights, self.share_usage.half_life_s = shares.weights, shares.half_life.total_seconds()
         if (by := "" if shares is None else shares.by) != self.shared_by:
-            self._resort(by)
+            self._sort_again(by)
 
     def update_partition_keys(self, dedications: Iterable[str]) -> None:
         """Give each owner or project its own ready queues if fair share or dedicated workers distinguish them."""
@@ -228,7 +228,7 @@ class ReadyQueues:
             changes.share_usage, usage.saved_at = usage.take_unsaved(peers.name, now), now
         if now - (usage.decayed_at or now) >= _DECAY_INTERVAL:
             usage.apply_decay(now)
-            self._resort(self.shared_by)
+            self._sort_again(self.shared_by)
 
     def edit_window(self, key: SchedulingKey, *, spilled: bool = False) -> ReadyWindow:
         """Return a ready queue's window for modification, and create the queue if necessary.
@@ -314,7 +314,7 @@ class ReadyQueues:
         )
         return islice(chain.from_iterable(bands), _MAX_DEMAND_QUEUES)
 
-    def _resort(self, shared_by: str) -> None:
+    def _sort_again(self, shared_by: str) -> None:
         """Re-sort all ready queues after their share keys or fair-share tags have changed."""
         self.shared_by, self._blocked = shared_by, {}
         for group in self.groups.values():
@@ -348,9 +348,9 @@ class ReadyQueues:
 
     def _reactivate_share(self, group: ReadyQueueGroup, key: str) -> None:
         if key:
-            firsts = [band.peek() for band in group.bands.values() if band]
+            heads = [band.peek() for band in group.bands.values() if band]
             # Ignore queues that were just woken, because a blocked key's tag may lag far behind.
-            tags = [rank[1] for rank, ready_queue in firsts if ready_queue.woken_from is None]
+            tags = [rank[1] for rank, ready_queue in heads if ready_queue.woken_from is None]
             group.share_clock.reactivate(key, min(tags, default=None))
 
     def _reposition(self, group: ReadyQueueGroup, ready_queue: ReadyQueue) -> None:

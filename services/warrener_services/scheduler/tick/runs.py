@@ -40,10 +40,10 @@ _EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
 
 
 @dataclass(slots=True)
-class OutdatedAdditions:
+class OutdatedGeneratedTasks:
     """The reopened tasks of a run that had generated other tasks, which are about to be removed."""
 
-    adders: set[str] = field(default_factory=set)
+    generators: set[str] = field(default_factory=set)
     held_back: list[tuple[TaskRow, str | None, TaskRow]] = field(default_factory=list)
     """Dependency results that were withheld so that the generated tasks do not start, as (dependency, condition, task).
     """
@@ -77,7 +77,7 @@ class TickRuns:
         """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
         self.revised_edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
         """For each run that this tick has revised, the successors of each task with their edge conditions."""
-        self.outdated_additions: dict[RunId, OutdatedAdditions] = {}
+        self.outdated_generated_tasks: dict[RunId, OutdatedGeneratedTasks] = {}
         """The runs in which this tick has reopened a task that had generated other tasks."""
         self.deferred_commands: dict[int, bool] = {}
         """The IDs of the commands that this tick defers until their run is admitted (True) or releases (False)."""

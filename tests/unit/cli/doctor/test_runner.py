@@ -109,8 +109,8 @@ def test_settings_that_discovery_failed_to_provide_are_reported(
     monkeypatch.setenv("WARRENER_JOIN", "meadow:7946")
     runner.run_doctor(as_json=True)
     found = read_findings(capsys)
-    assert found["deployment"]["status"] == "warning"
-    assert "components without a configured address were not checked" in found["deployment"]["message"]
-    assert "`warrener admin discover meadow:7946`" in found["deployment"]["remedy"]
+    assert found["installation"]["status"] == "warning"
+    assert "components without a configured address were not checked" in found["installation"]["message"]
+    assert "`warrener admin discover meadow:7946`" in found["installation"]["remedy"]
     assert "gossip has not provided" in found["broker"]["message"]
     assert "workers do not" in found["store"]["message"]

@@ -87,8 +87,8 @@ class SftpTransfer(DirectoryTransfer):
             attributes = await session.stat(path)
             mode = attributes.permissions or 0
             if stat.S_IFMT(mode) not in (0, stat.S_IFREG):
-                what = f"a directory; write {location}/ to stage all of it" if stat.S_ISDIR(mode) else "not a file"
-                raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is {what}")
+                problem = f"a directory; write {location}/ to stage all of it" if stat.S_ISDIR(mode) else "not a file"
+                raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is {problem}")
             file = ResumableSftpFile(self._hosts, remote.ssh_host, path, attributes)
             try:
                 yield SourceFile(

@@ -197,8 +197,8 @@ def _resolve_members(
         ):
             return {"is_pending": True}
         if not found:
-            had_begun = journal.rows.list_runs_between(name, MIN_DATETIME, start, 1)
-            return {"missing": 1, "missing_reason": _SKIPPED if had_begun else _BEFORE_FIRST}
+            earlier_runs = journal.rows.list_runs_between(name, MIN_DATETIME, start, 1)
+            return {"missing": 1, "missing_reason": _SKIPPED if earlier_runs else _BEFORE_FIRST}
         members: WindowMembers = {"runs": found}
         count = len(found)
     else:
@@ -221,18 +221,18 @@ def _resolve_last_runs(
     journal: EventJournal, name: str, window: TimeWindow, before: datetime, *, is_scheduled: bool
 ) -> WindowMembers:
     """Resolve `LAST_RUN` or `LAST_SUCCESS`. All runs for one logical time of a schedule form one member."""
-    states, wanted = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
+    states, count = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
     found: dict[object, TimedRun] = {}
-    while len(found) < wanted:
-        page = journal.rows.list_latest_runs(name, before, states, wanted)
+    while len(found) < count:
+        page = journal.rows.list_latest_runs(name, before, states, count)
         for run in page:
             found.setdefault(run.time if is_scheduled else run.run, run)
-        if len(page) < wanted:
+        if len(page) < count:
             break
         before = page[-1].time
     purged_until = journal.rows.get_purged_until(name)
     known = [run.run for run in found.values() if purged_until is None or run.time > purged_until]
-    last = known[-window.last : wanted]
+    last = known[-window.last : count]
     return {
         "runs": last[::-1],
         "missing": window.size - len(last),
@@ -396,11 +396,11 @@ def _decide_window(condition: JsonObject, member_states: Mapping[str, _MemberSta
         )
     active = [run for state, run in member_states.values() if run and state not in outcomes][:MAX_INTEREST_KEYS]
     running = {run for state, run in member_states.values() if state == RunState.RUNNING}
-    loans = [(INHERITANCE_TOPIC, run) for run in active if run in running]
+    inheritances = [(INHERITANCE_TOPIC, run) for run in active if run in running]
     return ConditionResult(
         None,
         f"{message}; missing: {format_names(by_outcome['wait'])}",
         None,
         {"awaited_runs": [] if spare else active},
-        loans,
+        inheritances,
     )

@@ -66,7 +66,7 @@ def poll_sensor(
     )
     if circuit is not None and _is_blocked_by_circuit(circuit, progress, now):
         if not grant_probe(journal, circuit, None):
-            return None, pending._replace(message=circuit.describe_blockage(), recheck_at=circuit.next_try_at)
+            return None, pending._replace(message=circuit.describe_block_reason(), recheck_at=circuit.next_try_at)
         del check_context.cache[request.circuit]
     check_context.sensors.requests[name] = request
     return None, pending._replace(recheck_at=now + min(interval, _REQUEST_RETRY_INTERVAL))

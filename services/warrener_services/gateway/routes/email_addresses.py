@@ -14,7 +14,7 @@ from typing import Annotated
 
 from fastapi import APIRouter
 
-from warrener.api.alerts import ConfirmMailboxRequest, MailboxView, SetMailboxRequest
+from warrener.api.alerts import ConfirmEmailAddressRequest, EmailAddressView, SetEmailAddressRequest
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage, validate_email_address
@@ -38,15 +38,17 @@ _ADMIN_ONLY_MESSAGE = (
 @router.get("", summary="List owners' email addresses")
 async def list_email_addresses(
     gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
-) -> list[MailboxView]:
+) -> list[EmailAddressView]:
     """List the email addresses of up to 1,000 owners, starting after the owner `after`."""
     return await gateway.read(
-        lambda tx: _build_mailbox_views(tx, tx.email_addresses.list_page(after, MAX_PAGE_SIZE), gateway.clock.now())
+        lambda tx: _build_views(tx, tx.email_addresses.list_page(after, MAX_PAGE_SIZE), gateway.clock.now())
     )
 
 
 @router.post("", status_code=202, summary="Set an owner's email address")
-async def set_email_address(request: SetMailboxRequest, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
+async def set_email_address(
+    request: SetEmailAddressRequest, caller: CallerDep, gateway: GatewayDep
+) -> EmailAddressView:
     """Set an owner's email address, and send a confirmation code to it.
 
     The previous address remains in use until the new one is confirmed. Any previous code becomes invalid.
@@ -59,7 +61,7 @@ async def set_email_address(request: SetMailboxRequest, caller: CallerDep, gatew
         raise InvalidRequestError(str(error)) from None
     code, now = new_token(gateway.rng), gateway.clock.now()
 
-    def write(tx: Transaction) -> MailboxView:
+    def write(tx: Transaction) -> EmailAddressView:
         tx.notifications.lock()
         old = tx.email_addresses.get_by_owners([owner]).get(owner)
         new = EmailAddressRow(owner, None if old is None else old.address, pending_address, _hash_code(code), now)
@@ -71,16 +73,16 @@ async def set_email_address(request: SetMailboxRequest, caller: CallerDep, gatew
                 )
             ]
         )
-        return _build_mailbox_views(tx, [new], now)[0]
+        return _build_views(tx, [new], now)[0]
 
     return await gateway.write(write)
 
 
 @router.post("/confirm", summary="Confirm an email address")
-async def confirm_email_address(request: ConfirmMailboxRequest, gateway: GatewayDep) -> MailboxView:
+async def confirm_email_address(request: ConfirmEmailAddressRequest, gateway: GatewayDep) -> EmailAddressView:
     """Confirm an email address with the code that was sent to it. A code can be used once, and expires after a day."""
 
-    def write(tx: Transaction) -> MailboxView:
+    def write(tx: Transaction) -> EmailAddressView:
         tx.notifications.lock()
         found = tx.email_addresses.find_by_code(_hash_code(request.code))
         if found is None or gateway.clock.now() > found.set_at + _CODE_TTL:
@@ -89,13 +91,13 @@ async def confirm_email_address(request: ConfirmMailboxRequest, gateway: Gateway
                 "`warrener admin emails set` sends a new one"
             )
         tx.email_addresses.put(replace(found, address=found.pending_address, pending_address=None, code_digest=None))
-        return MailboxView(owner=found.owner, address=found.pending_address)
+        return EmailAddressView(owner=found.owner, address=found.pending_address)
 
     return await gateway.write(write)
 
 
 @router.delete("/{owner}", summary="Delete an owner's email addresses")
-async def remove_email_address(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
+async def remove_email_address(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> EmailAddressView:
     """Delete an owner's confirmed and pending email addresses. Notifications that are already queued are still sent."""
     if Role.ADMIN not in caller.roles:
         raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
@@ -109,33 +111,29 @@ async def remove_email_address(owner: NameText, caller: CallerDep, gateway: Gate
         tx.email_addresses.remove(owner)
 
     await gateway.write(write)
-    return MailboxView(owner=owner)
+    return EmailAddressView(owner=owner)
 
 
 def _hash_code(code: str) -> str:
     return hashlib.sha256(code.strip().lower().encode(errors="replace")).hexdigest()
 
 
-def _get_group_key(mailbox: EmailAddressRow) -> tuple[str, str]:
-    return f"mail:{mailbox.pending_address}", f"{CONFIRMATION_GROUP_PREFIX}{mailbox.owner}"
+def _get_group_key(row: EmailAddressRow) -> tuple[str, str]:
+    return f"mail:{row.pending_address}", f"{CONFIRMATION_GROUP_PREFIX}{row.owner}"
 
 
-def _build_mailbox_views(tx: Transaction, found: Sequence[EmailAddressRow], now: datetime) -> list[MailboxView]:
-    notifications = tx.notifications.get_latest(
-        [_get_group_key(mailbox) for mailbox in found if mailbox.pending_address]
-    )
+def _build_views(tx: Transaction, found: Sequence[EmailAddressRow], now: datetime) -> list[EmailAddressView]:
+    notifications = tx.notifications.get_latest([_get_group_key(row) for row in found if row.pending_address])
     outcomes = {group: notification.outcome or "pending" for group, notification in notifications.items()}
     outcomes |= {
-        _get_group_key(mailbox): "expired"
-        for mailbox in found
-        if mailbox.pending_address and now > mailbox.set_at + _CODE_TTL
+        _get_group_key(row): "expired" for row in found if row.pending_address and now > row.set_at + _CODE_TTL
     }
     return [
-        MailboxView(
-            owner=mailbox.owner,
-            address=mailbox.address,
-            pending_address=mailbox.pending_address,
-            outcome=outcomes.get(_get_group_key(mailbox), ""),
+        EmailAddressView(
+            owner=row.owner,
+            address=row.address,
+            pending_address=row.pending_address,
+            outcome=outcomes.get(_get_group_key(row), ""),
         )
-        for mailbox in found
+        for row in found
     ]
