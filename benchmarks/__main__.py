@@ -107,7 +107,7 @@ async def _run_makespan(options: argparse.Namespace, directory: Path) -> None:
         asyncio.timeout(options.timeout),
         start_installation(options.on, directory, slots=options.slots, app=APP) as installation,
     ):
-        await measure_makespans(installation, replays, lambda figures: _print_metrics(options, figures))
+        await measure_makespans(installation, replays, lambda metrics: _print_metrics(options, metrics))
 
 
 async def _run_placement(options: argparse.Namespace, _: Path) -> None:
@@ -136,8 +136,8 @@ async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
     """Run 4,096 cached queries for 5 keys on a fleet, and check that each key is computed once, without overlap."""
     from benchmarks.cache import cache
 
-    figures = await cache(directory, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
-    _print_metrics(options, {"on": "fleet", **figures})
+    metrics = await cache(directory, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
+    _print_metrics(options, {"on": "fleet", **metrics})
 
 
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
@@ -151,8 +151,8 @@ _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
 
 async def _run_site(options: argparse.Namespace, directory: Path) -> None:
     async with asyncio.timeout(options.timeout):
-        figures = await site(options.tasks or DEFAULT_TASKS[SITE], directory, by_ssh=options.ssh)
-        print(json.dumps({"bench": SITE, **figures}), flush=True)
+        metrics = await site(options.tasks or DEFAULT_TASKS[SITE], directory, by_ssh=options.ssh)
+        print(json.dumps({"bench": SITE, **metrics}), flush=True)
 
 
 async def _run_soak(options: argparse.Namespace, directory: Path) -> None:

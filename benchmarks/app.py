@@ -23,9 +23,9 @@ async def stamp() -> int:
 
 
 @worker.function
-async def held(asked_ns: int, starts: str, seconds: float) -> None:
+async def held(requested_ns: int, starts: str, seconds: float) -> None:
     """Append the submission time and the start time to the file `starts`, and then sleep for `seconds`."""
-    os.write(_open_for_append(starts), f"{asked_ns} {time.monotonic_ns()}\n".encode())
+    os.write(_open_for_append(starts), f"{requested_ns} {time.monotonic_ns()}\n".encode())
     if seconds:
         await asyncio.sleep(seconds)
 

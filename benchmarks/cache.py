@@ -92,7 +92,7 @@ async def _run_round(
     counts = await _read_cache_stats(installation)
     counts.subtract(before)
     counts.update(kills=len(kill), overlaps=0)
-    for file, tasks in zip(files, (one.result() for one in queries_by_key), strict=True):
+    for file, tasks in zip(files, (item.result() for item in queries_by_key), strict=True):
         counts.update(file.read_text().split())
         counts.update((str(task.state) for task in tasks), results=len({task.output for task in tasks}))
     return counts

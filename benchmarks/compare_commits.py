@@ -54,19 +54,23 @@ def main(args: Sequence[str]) -> int:
 def compare_results(current: Sequence[ResultLines], baseline: Sequence[ResultLines]) -> list[dict[str, object]]:
     """Return, for each output line of a benchmark, the medians of both sides and the ratios of current to baseline."""
     found: list[dict[str, object]] = []
-    for ours, theirs in zip(zip(*current, strict=True), zip(*baseline, strict=True), strict=True):
-        mine, others = _compute_medians(ours), _compute_medians(theirs)
-        ratios = {name: round(mine[name] / others[name], 3) for name in mine if others.get(name)}
-        named = {name: value for name, value in ours[0].items() if isinstance(value, str)}
-        found.append({**named, "ratios": ratios, "here": mine, "there": others})
+    for current_values, baseline_values in zip(zip(*current, strict=True), zip(*baseline, strict=True), strict=True):
+        current_medians, baseline_medians = _compute_medians(current_values), _compute_medians(baseline_values)
+        ratios = {
+            name: round(current_medians[name] / baseline_medians[name], 3)
+            for name in current_medians
+            if baseline_medians.get(name)
+        }
+        named = {name: value for name, value in current_values[0].items() if isinstance(value, str)}
+        found.append({**named, "ratios": ratios, "here": current_medians, "there": baseline_medians})
     return found
 
 
 def _compute_medians(lines: Sequence[Mapping[str, object]]) -> dict[str, float]:
     """Return the median of each metric that is present in all rounds."""
-    figures = [dict(_extract_metrics(line)) for line in lines]
-    shared = [name for name in figures[0] if all(name in one for one in figures)]
-    return {name: round(median(one[name] for one in figures), 3) for name in shared}
+    metrics = [dict(_extract_metrics(line)) for line in lines]
+    shared = [name for name in metrics[0] if all(name in metric for metric in metrics)]
+    return {name: round(median(metric[name] for metric in metrics), 3) for name in shared}
 
 
 def _extract_metrics(line: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, float]]:

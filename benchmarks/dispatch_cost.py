@@ -54,9 +54,17 @@ def _time_dispatch_us(fields: Callable[[int], dict[str, Any]], tx: Transaction) 
     handle_submit(Tick(state, config, tx, now - timedelta(seconds=9)), message)
     for n in range(_WORKERS):
         attributes = HostAttributes(cores=8, memory_mib=2 ** (13 + n % 5), labels={"rack": f"r{n % 4}"})
-        beat = {"worker": f"w{n}", "instance_id": "b", "seq": 1, "task_kind": "call", "apps": ["bench"], "site": "here"}
+        heartbeat = {
+            "worker": f"w{n}",
+            "instance_id": "b",
+            "seq": 1,
+            "task_kind": "call",
+            "apps": ["bench"],
+            "site": "here",
+        }
         state.fleet.record_heartbeat(
-            Heartbeat.model_validate({**beat, "host": f"h{n}", "slots": 16, "free": 16, "attributes": attributes}), now
+            Heartbeat.model_validate({**heartbeat, "host": f"h{n}", "slots": 16, "free": 16, "attributes": attributes}),
+            now,
         )
     gc.collect()
     with patch.object(dispatcher, "send_dispatches", lambda *_, **__: None):

@@ -57,7 +57,7 @@ async def announcements(installation: BenchmarkInstallation, tasks: int) -> dict
             sizes_mib.append(installation.get_rss_mib())
         await _wait_for_store(installation, lambda tx: "consumers" not in tx.events.get_next_due_times())
         seconds, number = time.perf_counter() - begun, rounds * _BATCH_SIZE
-        taken = sum(one.counts.get("accepted", 0) for one in await client.list_consumers("trigger"))
+        taken = sum(consumer.counts.get("accepted", 0) for consumer in await client.list_consumers("trigger"))
         _expect(taken == number, f"the triggers consumed {taken} of {number} announcements")
     memory = {"early_rss_mib": round(sizes_mib[rounds // 5]), "rss_mib": round(installation.get_rss_mib())}
     return {"announcements": number, "per_s": round(number / seconds), **memory}
@@ -70,7 +70,7 @@ async def fanout(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
     async with _open_client(installation) as client:
         begun, runs = time.perf_counter(), []
         for n in range(tasks // _TASKS_PER_RUN):
-            runs += [one.run for one in await installation.client.submit(workflow, [RunSubmission(key=f"waits-{n}")])]
+            runs += [item.run for item in await installation.client.submit(workflow, [RunSubmission(key=f"waits-{n}")])]
         await _wait_for_store(
             installation, lambda tx: _is_idle(tx) and tx.events.waits.count(tasks) == len(runs) * _TASKS_PER_RUN
         )

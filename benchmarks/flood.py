@@ -66,8 +66,8 @@ async def flood(installation: BenchmarkInstallation, tasks: int) -> dict[str, fl
             return 0
         return _UNACKNOWLEDGED_RUNS
 
-    metrics |= await _flood_transport("rude", submit_without_reply, tasks * RUNS_PER_SUBMISSION, memory)
-    metrics["rude_refused"] = next(rejections)
+    metrics |= await _flood_transport("no_reply", submit_without_reply, tasks * RUNS_PER_SUBMISSION, memory)
+    metrics["no_reply_refused"] = next(rejections)
     return metrics
 
 

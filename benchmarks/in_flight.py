@@ -55,7 +55,7 @@ async def facebook(installation: BenchmarkInstallation, tasks: int, seconds: flo
         own_s, servers_s = sum(map(get_cpu_s, pids)) - own_s, sum(map(get_cpu_s, servers)) - servers_s
         delays_s = await _wait_for_starts(starts, submitted)
         in_flight = await installation.store.read(lambda tx: len(tx.tasks.list_in_flight(range(1024))))
-    figures = {"rss_mib": round(sum(map(get_rss_mib, pids))), "scheduler_rss_mib": round(get_rss_mib(pids[0]))}
+    metrics = {"rss_mib": round(sum(map(get_rss_mib, pids))), "scheduler_rss_mib": round(get_rss_mib(pids[0]))}
     for name in _SERVICES[1:]:
         fleet.kill(name)  # A graceful stop would wait for the running tasks.
     p99_s = percentile(delays_s, 99)
@@ -63,13 +63,13 @@ async def facebook(installation: BenchmarkInstallation, tasks: int, seconds: flo
         "form": "full" if seconds >= FULL_DURATION_S else f"short: {seconds:g} s of {FULL_DURATION_S}",
         "in_flight_at_the_end": in_flight,
         "started": len(delays_s),
-        "asked": submitted,
+        "requested": submitted,
         "starts_per_s": round(len(delays_s) / elapsed_s, 1),
         "start_p50_s": percentile(delays_s, 50),
         "start_p99_s": p99_s,
         "cores": round(own_s / elapsed_s, 2),
         "servers_cores": round(servers_s / elapsed_s, 2),
-        **figures,
+        **metrics,
         "goal": "start_p99_s <= 1, and started = asked",
         "met": p99_s <= 1 and len(delays_s) == submitted,
     }

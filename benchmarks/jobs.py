@@ -43,12 +43,12 @@ async def jobs(installation: BenchmarkInstallation, tasks: int) -> dict[str, flo
             group.create_task(submit(keys[first::_CONCURRENCY]))
     await installation.wait_for_runs(runs)
     seconds, number = time.perf_counter() - begun, len(runs) * size
-    spent_s = {who: after_s - cpu_before_s[who] for who, after_s in _get_cpu_s(installation).items()}
+    spent_s = {name: after_s - cpu_before_s[name] for name, after_s in _get_cpu_s(installation).items()}
     return {
         "tasks": number,
         "jobs_per_s": round(number / seconds, 1),
         "cpu_s_per_1000": round(sum(spent_s.values()) / number * 1000, 2),
-        **{f"{who}_cpu_s_per_1000": round(one_s / number * 1000, 2) for who, one_s in spent_s.items()},
+        **{f"{name}_cpu_s_per_1000": round(one_s / number * 1000, 2) for name, one_s in spent_s.items()},
         "load": round(os.getloadavg()[0], 1),
     }
 
@@ -83,6 +83,6 @@ async def steady(installation: BenchmarkInstallation, tasks: int, seconds: float
         await installation.wait_for_runs({answer.run for (answer,) in await asyncio.gather(*submissions) if answer.run})
         delays_s = starts.read_new_delays_s()
     return {
-        "asked": len(submissions), "started": len(delays_s), "start_p50_s": percentile(delays_s, 50),
+        "requested": len(submissions), "started": len(delays_s), "start_p50_s": percentile(delays_s, 50),
         "start_p99_s": percentile(delays_s, 99), "load": round(os.getloadavg()[0], 1),
     }  # fmt: skip

@@ -55,7 +55,7 @@ async def large(installation: BenchmarkInstallation, tasks: int) -> dict[str, ob
         probes: list[_LatencyProbe] = []
         requester = asyncio.create_task(_send_probes(installation, name, probes))
         async for action, started_s, ended_s in _run_operations(installation, name, made):
-            waited_ms = round(1000 * max(one.waited_s for one in probes if one.ended_s > started_s))
+            waited_ms = round(1000 * max(probe.waited_s for probe in probes if probe.ended_s > started_s))
             found |= {f"{name}_{action}_s": round(ended_s - started_s, 1), f"{name}_{action}_others_ms": waited_ms}
             longest_ms = max(longest_ms, waited_ms)
         requester.cancel()

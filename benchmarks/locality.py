@@ -44,8 +44,8 @@ def locality(file: Path) -> dict[str, object]:
         _OnlineScheduler(tasks, is_ours=True).makespan_s(),
         {"heft_s": _run_heft(tasks), "greedy_s": _OnlineScheduler(tasks, is_ours=False).makespan_s()},
     )
-    figures = {name: round(seconds, 1) for name, seconds in {"makespan_s": ours, **others}.items()}
-    return {"file": file.name, "tasks": len(tasks), **figures, "ratio": round(ours / min(others.values()), 3)}
+    metrics = {name: round(seconds, 1) for name, seconds in {"makespan_s": ours, **others}.items()}
+    return {"file": file.name, "tasks": len(tasks), **metrics, "ratio": round(ours / min(others.values()), 3)}
 
 
 def compute_heft_makespan_s(
@@ -62,11 +62,13 @@ def compute_heft_makespan_s(
 
     @cache
     def rank(task: int) -> float:
-        return fmean(seconds[task]) + max((needs[one][task] + rank(one) for one in followers[task]), default=0)
+        return fmean(seconds[task]) + max(
+            (needs[follower][task] + rank(follower) for follower in followers[task]), default=0
+        )
 
     busy: list[list[tuple[float, float]]] = [[] for _ in sites]
     ends: dict[int, tuple[float, int]] = {}
-    for task in sorted(range(len(needs)), key=lambda one: -round(rank(one), 9)):
+    for task in sorted(range(len(needs)), key=lambda item: -round(rank(item), 9)):
         choices = []
         for processor, site in enumerate(sites):
             start = max((ends[one][0] + (ends[one][1] != site) * copy for one, copy in needs[task].items()), default=0)
@@ -82,11 +84,11 @@ def compute_heft_makespan_s(
 
 def _run_heft(tasks: Sequence[TracedTask]) -> float:
     needs = [
-        {need: max((one.inputs.get(name, 0.0) for name in tasks[need].outputs), default=0.0) for need in one.needs}
-        for one in tasks
+        {need: max((task.inputs.get(name, 0.0) for name in tasks[need].outputs), default=0.0) for need in task.needs}
+        for task in tasks
     ]
     return compute_heft_makespan_s(
-        [[one.seconds] * SITES * SLOTS for one in tasks], needs, [n // SLOTS for n in range(SITES * SLOTS)]
+        [[task.seconds] * SITES * SLOTS for task in tasks], needs, [n // SLOTS for n in range(SITES * SLOTS)]
     )
 
 
@@ -95,15 +97,15 @@ class _OnlineScheduler:
 
     def __init__(self, tasks: Sequence[TracedTask], *, is_ours: bool) -> None:
         self._tasks, self._is_ours, self._now_s = tasks, is_ours, 0.0
-        self._ranks = compute_upward_ranks([one.needs for one in tasks], [one.seconds for one in tasks])
-        self._ready = {n: 0.0 for n, one in enumerate(tasks) if not one.needs}
+        self._ranks = compute_upward_ranks([task.needs for task in tasks], [task.seconds for task in tasks])
+        self._ready = {n: 0.0 for n, task in enumerate(tasks) if not task.needs}
         self._free, self._files = [SLOTS] * SITES, [dict[str, float]() for _ in range(SITES)]
         self._events: list[tuple[float, int, int]] = []
 
     def makespan_s(self) -> float:
         followers, unmet = (
-            build_successor_lists([one.needs for one in self._tasks]),
-            [len(one.needs) for one in self._tasks],
+            build_successor_lists([task.needs for task in self._tasks]),
+            [len(task.needs) for task in self._tasks],
         )
         while self._ready or sum(self._free) < SITES * SLOTS:
             self._dispatch()
@@ -160,17 +162,17 @@ def _read_trace(file: Path) -> list[TracedTask]:
     workflow = json.loads(file.read_text(encoding="utf-8-sig"))["workflow"]
     specification, seconds = (
         workflow["specification"],
-        {one["id"]: one["runtimeInSeconds"] for one in workflow["execution"]["tasks"]},
+        {item["id"]: item["runtimeInSeconds"] for item in workflow["execution"]["tasks"]},
     )
     numbers, made = (
-        {one["id"]: n for n, one in enumerate(specification["tasks"])},
-        {name for one in specification["tasks"] for name in one["outputFiles"]},
+        {item["id"]: n for n, item in enumerate(specification["tasks"])},
+        {name for item in specification["tasks"] for name in item["outputFiles"]},
     )
-    copies_s = {one["id"]: one["sizeInBytes"] / BYTES_PER_S for one in specification["files"]}
+    copies_s = {item["id"]: item["sizeInBytes"] / BYTES_PER_S for item in specification["files"]}
     return [
         TracedTask(
-            max(seconds[one["id"]], 1e-3), [numbers[need] for need in one["parents"]],
-            {name: copies_s[name] for name in one["inputFiles"] if name in made}, one["outputFiles"],
+            max(seconds[item["id"]], 1e-3), [numbers[need] for need in item["parents"]],
+            {name: copies_s[name] for name in item["inputFiles"] if name in made}, item["outputFiles"],
         )
-        for one in specification["tasks"]
+        for item in specification["tasks"]
     ]  # fmt: skip

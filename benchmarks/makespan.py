@@ -40,10 +40,10 @@ def read_replays(files: Sequence[str], slots: int, bound: float) -> list[Replay]
 def _scale_execution(file: str, execution: RecordedExecution, slots: int, bound: float) -> Replay:
     numbers = {task.id: n for n, task in enumerate(execution.tasks)}
     needs = [[numbers[need] for need in task.needs] for task in execution.tasks]
-    lasted_s = [task.duration_s for task in execution.tasks]
-    min_s = compute_lower_bound_s(needs, lasted_s, slots)
+    duration_s = [task.duration_s for task in execution.tasks]
+    min_s = compute_lower_bound_s(needs, duration_s, slots)
     scale = bound / min_s if min_s else 1.0
-    seconds = [task_s * scale for task_s in lasted_s]
+    seconds = [task_s * scale for task_s in duration_s]
     return Replay(
         file,
         build_replay_workflow(execution, time_scale=scale).definition(),
@@ -57,8 +57,8 @@ async def measure_makespans(
     installation: BenchmarkInstallation, replays: Sequence[Replay], report: Callable[[dict[str, Any]], None]
 ) -> None:
     """Run the replays one at a time, and report each one's makespan from submission to the final event."""
-    for number, one in enumerate(replays):
-        report(await _measure_makespan(installation, number, one))
+    for number, replay in enumerate(replays):
+        report(await _measure_makespan(installation, number, replay))
 
 
 async def _measure_makespan(installation: BenchmarkInstallation, number: int, scaled: Replay) -> dict[str, Any]:

@@ -42,10 +42,10 @@ async def schedulers(installation: BenchmarkInstallation, tasks: int) -> dict[st
         f"{grown[largest]:.3f}",
         file=sys.stderr,
     )
-    figures = {
+    metrics = {
         f"{name}_{count}": round(of[name], 3) for name in one for count, of in ((1, one), (SCHEDULER_COUNT, many))
     }
-    return {"tasks": tasks, "ratio": round(many["total"] / one["total"], 2), **figures}
+    return {"tasks": tasks, "ratio": round(many["total"] / one["total"], 2), **metrics}
 
 
 async def _measure(installation: BenchmarkInstallation, tasks: int, name: str) -> dict[str, float]:

@@ -45,12 +45,12 @@ class OpenLoopSubmitter:
         self, installation: BenchmarkInstallation, starts: StartDelayLog, name: str, *, tasks_per_run: int
     ) -> None:
         self._installation, self._starts, self._name, self._tasks_per_run = installation, starts, name, tasks_per_run
-        args = {name: f"{{{{ params.{name} }}}}" for name in ("asked_ns", "starts", "seconds")}
+        args = {name: f"{{{{ params.{name} }}}}" for name in ("requested_ns", "starts", "seconds")}
         spec = {"function": "bench.held", "args": args}
         self._workflow = {
             "workflow": name,
             "params": {
-                "asked_ns": {"type": "integer"}, "starts": {"type": "string"}, "seconds": {"type": "number"},
+                "requested_ns": {"type": "integer"}, "starts": {"type": "string"}, "seconds": {"type": "number"},
             },
             "tasks": {f"t{n}": {"call": spec} for n in range(tasks_per_run)},
         }  # fmt: skip
@@ -58,7 +58,7 @@ class OpenLoopSubmitter:
 
     async def submit_run(self, seconds: float) -> None:
         """Submit one run of calls that each take `seconds`, and wait until it is accepted."""
-        params = {"asked_ns": time.monotonic_ns(), "starts": str(self._starts.path), "seconds": seconds}
+        params = {"requested_ns": time.monotonic_ns(), "starts": str(self._starts.path), "seconds": seconds}
         request = RunSubmission(key=f"{self._name}-{next(self._numbers)}", params=params)
         (answer,) = await self._installation.client.submit(self._workflow, [request])
         if answer.run is None:

@@ -45,7 +45,7 @@ def _time_placement(groups: Sequence[TaskGroup], nodes: Sequence[PlacementNode])
     return {
         "seconds": round(time.perf_counter() - begun, 3), "cpu_s": round(time.process_time() - cpu_s, 3),
         "greedy_seconds": round(greedy_s, 3), "cost": best.cost_ms // 1000, "greedy_cost": first.cost_ms // 1000,
-        "placed": sum(one.tasks for one in best.assignments), "method": best.method,
+        "placed": sum(assignment.tasks for assignment in best.assignments), "method": best.method,
     }  # fmt: skip
 
 
@@ -68,7 +68,7 @@ def _generate_case(rng: Random, tasks: int) -> tuple[list[TaskGroup], list[Place
         )
         for _ in range(_CLASSES)
     ]  # fmt: skip
-    return [TaskGroup(one, tasks // _CLASSES, 300_000 * one.need.slots) for one in candidates], nodes
+    return [TaskGroup(candidate, tasks // _CLASSES, 300_000 * candidate.need.slots) for candidate in candidates], nodes
 
 
 def _generate_attributes(rng: Random) -> dict[str, AttributeValue]:

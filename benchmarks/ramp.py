@@ -35,7 +35,7 @@ async def ramp(installation: BenchmarkInstallation, _tasks: int, seconds: float)
                 requester.cancel()  # Runs that have not been accepted by now are late.
                 await asyncio.wait([requester])
             step = {
-                "asked_per_s": rate,
+                "requested_per_s": rate,
                 "started_per_s": round(len(delays_s) / elapsed_s),
                 "start_p50_s": percentile(delays_s, 50),
                 "start_p99_s": percentile(delays_s, 99),

@@ -80,15 +80,16 @@ async def _write_dailies(
     }
     definition, rule = WorkflowDefinition.parse(template), serialize_schedule(template) or ""
     names = [build_schedule_name("default", f"{name}-{n}") for n in range(number)]
-    due_at = {one: load_schedule(rule).get_due_time(one, logical) for one in names}
+    due_at = {name: load_schedule(rule).get_due_time(name, logical) for name in names}
 
     def write(some: list[str], tx: Any) -> None:
         tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, now)])))
-        versions = [DeploymentRow(one, 1, definition.digest, rule, now, "clock", "", now)._asdict() for one in some]
+        versions = [DeploymentRow(item, 1, definition.digest, rule, now, "clock", "", now)._asdict() for item in some]
         same = {"version": 1, "pause_reason": "", "cursor": now, "next_at": logical, "waiting": 0, "is_lagging": False}
         rows = [
-            same | {"name": one, "shard": get_schedule_shard(one, installation.settings.shards), "due_at": due_at[one]}
-            for one in some
+            same
+            | {"name": item, "shard": get_schedule_shard(item, installation.settings.shards), "due_at": due_at[item]}
+            for item in some
         ]
         for table, given in ((tables.deployed, versions), (tables.schedules, rows)):
             # Inserting the rows one by one would take an hour.
@@ -112,7 +113,7 @@ async def _measure_lateness(
     before_s = await _get_cpu_s_at(installation, first + _MINUTE)
     used_s = await _get_cpu_s_at(installation, first + 2 * _MINUTE) - before_s
     await asyncio.sleep(5)
-    schedule, fired_s, started_s = load_schedule(serialize_schedule(template) or ""), [], []
+    schedule, triggered_s, started_s = load_schedule(serialize_schedule(template) or ""), [], []
     histories = await installation.store.read(
         lambda tx: [tx.occurrences.list_history(name, MAX_DATETIME, 9) for name in names]
     )
@@ -125,10 +126,10 @@ async def _measure_lateness(
         if started_at is None:
             raise SystemExit(f"{occurrence.schedule} did not run twice, so the results would be invalid")
         due_at = schedule.get_due_time(occurrence.schedule, occurrence.logical_time)
-        fired_s.append((occurrence.at - due_at).total_seconds())
+        triggered_s.append((occurrence.at - due_at).total_seconds())
         started_s.append((started_at - due_at).total_seconds())
     return {
-        f"{mode}_fired_p99_s": percentile(fired_s, 99),
+        f"{mode}_fired_p99_s": percentile(triggered_s, 99),
         f"{mode}_started_p99_s": percentile(started_s, 99),
         f"{mode}_cores": round(used_s / _MINUTE.seconds, 3),
         "rss_mib": round(installation.get_rss_mib()),

@@ -145,7 +145,7 @@ async def _measure_under_load(
         "jobs": tasks, "ends": dict(ends), "submissions": submitted["REQUEST_SUBMIT_BATCH_JOB"],
         "submitted_s": round(submitted_s, 1), "rss_idle_mib": round(idle_mib),
         "requests_a_minute": round(steady / steady_s * 60, 1), "cpu_percent": round(100 * busy_s / steady_s, 1),
-        "rss_mib": round(memory_mib), "rss_there_mib": round(remote_mib), "ran_s": round(ran_s, 1),
+        "rss_mib": round(memory_mib), "remote_rss_mib": round(remote_mib), "ran_s": round(ran_s, 1),
         "cancelled_s": round(time.monotonic() - started_s, 1), "cancels": cancelled["REQUEST_KILL_JOB"],
     }  # fmt: skip
 

@@ -78,8 +78,8 @@ async def _time(action: Callable[[], Awaitable[object]]) -> tuple[float, float]:
 
 
 def _get_cpu_s() -> float:
-    used = (resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
-    return sum(one.ru_utime + one.ru_stime for one in used)
+    used = (resource.getrusage(name) for name in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+    return sum(item.ru_utime + item.ru_stime for item in used)
 
 
 async def _run_openssh(server: SshServer, command: str) -> None:

@@ -10,10 +10,10 @@ from itertools import repeat
 from warrener import Client, TaskFailedError
 
 with Client() as client:
-    thumbnail = client.call("images.thumbnail", path="meadow.png")
+    thumbnail = client.call("images.thumbnail", path="photo.png")
     print(thumbnail.result(timeout=600))
 
-    paths = [f"meadow-{n}.png" for n in range(100)]
+    paths = [f"photo-{n}.png" for n in range(100)]
     for made in client.map("images.thumbnail", path=paths, size=repeat(64)):
         print(made["path"])  # Results arrive in the order of the paths.
 

@@ -33,11 +33,11 @@ def main() -> int:
         _submit_and_wait(counts, submit, 1)
         _submit_and_wait(counts, submit, _WARM_UP)
         starts_ms = [_measure_single_start_ms(counts, submit) for _ in range(options.singles)]
-        figures = {
+        metrics = {
             **_summarize_latency(starts_ms),
             **_measure_throughput(counts, submit, options.tasks, options.worker),
         }
-        options.figures.write_text(json.dumps(figures))
+        options.metrics_file.write_text(json.dumps(metrics))
     return 0
 
 
@@ -79,7 +79,7 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--tasks", type=int, required=True)
     parser.add_argument("--singles", type=int, required=True, help="tasks submitted one at a time")
     parser.add_argument("--worker", type=int, required=True, help="the ID of the workers' parent process")
-    parser.add_argument("--figures", type=Path, required=True, help="the output file for the metrics")
+    parser.add_argument("--metrics-file", type=Path, required=True, help="the output file for the metrics")
     return parser.parse_args()
 
 

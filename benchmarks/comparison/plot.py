@@ -10,7 +10,7 @@ from benchmarks.comparison.compared_systems import WARRENER
 from benchmarks.comparison.results import RoundMetrics, SystemResult
 
 _WIDTH, _LABELS, _PANEL, _GAP = 880, 186, 312, 30
-_TOP, _STEP, _BAR, _FOOT = 74, 34, 20, 58
+_TOP, _STEP, _BAR, _FOOTER = 74, 34, 20, 58
 _VALUE_LABEL_WIDTH = 92
 _FONT = "system-ui, -apple-system, 'Segoe UI', 'Helvetica Neue', Arial, sans-serif"
 _NOTES = (
@@ -44,12 +44,12 @@ class _Panel:
 _PANELS = (
     _Panel(
         _LABELS, "Tasks per second", "more is better",
-        lambda figures: figures.tasks_per_s, lambda _: 0.0, lambda figures: f"{figures.tasks_per_s:,.0f}",
+        lambda metrics: metrics.tasks_per_s, lambda _: 0.0, lambda metrics: f"{metrics.tasks_per_s:,.0f}",
     ),
     _Panel(
         _LABELS + _PANEL + _GAP, "Start of a task at idle, ms", "p50, paler p99; less is better",
-        lambda figures: figures.start_p50_ms, lambda figures: figures.start_p99_ms,
-        lambda figures: f"{figures.start_p50_ms:.1f} / {figures.start_p99_ms:.1f}",
+        lambda metrics: metrics.start_p50_ms, lambda metrics: metrics.start_p99_ms,
+        lambda metrics: f"{metrics.start_p50_ms:.1f} / {metrics.start_p99_ms:.1f}",
     ),
 )  # fmt: skip
 
@@ -58,7 +58,7 @@ def render_svg(rows: Sequence[SystemResult]) -> str:
     """Return the SVG document. Warrener comes first, and systems without results are omitted."""
     displayed = [(row, row.medians) for row in sorted(rows, key=lambda row: row.system is not WARRENER)]
     drawn = [(row, medians) for row, medians in displayed if medians is not None]
-    height = _TOP + _STEP * len(drawn) + _FOOT
+    height = _TOP + _STEP * len(drawn) + _FOOTER
     opening = (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {height}" width="{_WIDTH}" height="{height}"'
         f' role="img" aria-label="{escape(_format_alt_text(drawn))}" font-family="{_FONT}" font-size="13">'
@@ -70,7 +70,7 @@ def render_svg(rows: Sequence[SystemResult]) -> str:
         *_render_labels(drawn),
         *(line for panel in _PANELS for line in _render_bars(panel, drawn)),
         *(
-            f'<text class="faint" x="20" y="{height - _FOOT + 24 + 17 * number}" font-size="12">{note}</text>'
+            f'<text class="faint" x="20" y="{height - _FOOTER + 24 + 17 * number}" font-size="12">{note}</text>'
             for number, note in enumerate(_NOTES)
         ),
         "</svg>",

@@ -52,7 +52,7 @@ def compute_ratio(row: SystemResult, reference: SystemResult, name: str) -> floa
     Systems are compared within each round, because the speed of a shared machine varies from minute to minute.
     """
     pairs = zip(row.rounds, reference.rounds, strict=False)
-    ratios = [getattr(mine, name) / getattr(other, name) for mine, other in pairs if getattr(other, name)]
+    ratios = [getattr(own, name) / getattr(other, name) for own, other in pairs if getattr(other, name)]
     return median(ratios) if ratios else None
 
 
@@ -81,7 +81,10 @@ def to_json(row: SystemResult, rows: Sequence[SystemResult]) -> str:
             "tasks": row.tasks,
             **({name: round(getattr(medians, name), _DIGITS[name]) for name in METRIC_NAMES} if medians else {}),
             "to_warrener": {name: round(value, 3) for name, value in ratios.items() if value is not None},
-            "rounds": [{name: round(getattr(one, name), _DIGITS[name]) for name in METRIC_NAMES} for one in row.rounds],
+            "rounds": [
+                {name: round(getattr(round_metrics, name), _DIGITS[name]) for name in METRIC_NAMES}
+                for round_metrics in row.rounds
+            ],
             **({"problem": row.problem} if row.problem else {}),
         }
     )
@@ -96,7 +99,7 @@ def from_json(line: str) -> SystemResult:
     return SystemResult(
         systems[str(data["system"])],
         int(str(data["tasks"])),
-        tuple(RoundMetrics(**one) for one in rounds),
+        tuple(RoundMetrics(**round_metrics) for round_metrics in rounds),
         str(data.get("problem", "")),
     )
 

@@ -88,7 +88,7 @@ async def _measure_warrener(
 
 async def _measure_single_submissions(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     metrics = await submit(installation, tasks, SubmitMode("amqp", clients=100))
-    ours_ms = sum(float(str(metrics[f"{who}_ms_per_run"])) for who in ("client", "scheduler", "worker"))
+    ours_ms = sum(float(str(metrics[f"{name}_ms_per_run"])) for name in ("client", "scheduler", "worker"))
     return {"tasks_per_s": float(str(metrics["runs_per_s"])), "cpu_s_per_1000": ours_ms}
 
 
@@ -101,10 +101,10 @@ async def _measure_other_system(
         raise ServerError(f"not installed: {missing} is missing; remove .warrener/peers and run: scripts/setup peers")
     broker, store = await asyncio.to_thread(_create_vhost_and_database, fleet)
     directory = fleet.directory / f"{row.system.name}-{number}"
-    (directory / "tally").mkdir(parents=True)
+    (directory / "counters").mkdir(parents=True)
     env = {
         "BENCH_BROKER": broker,
-        "BENCH_TALLY": str(directory / "tally"),
+        "BENCH_COUNTER_DIR": str(directory / "counters"),
         "BENCH_RESULTS": store.replace("postgresql://", "db+postgresql+psycopg2://") if row.system.results else "",
         "PYTHONPATH": str(CHECKOUT),
     }
@@ -115,7 +115,7 @@ async def _measure_other_system(
         await _run_driver(worker, row, limits, directory, env)
     finally:
         await asyncio.to_thread(_stop_process_tree, worker)
-    return RoundMetrics(**json.loads((directory / "figures").read_text()))
+    return RoundMetrics(**json.loads((directory / "metrics.json").read_text()))
 
 
 async def _run_driver(
@@ -124,7 +124,7 @@ async def _run_driver(
     """Run the driver until it has written its metrics."""
     command = [
         ENVIRONMENT / "bin" / "python", "-m", "benchmarks.comparison.driver", row.system.app, "--tasks", row.tasks,
-        "--singles", limits.singles, "--worker", worker.pid, "--figures", directory / "figures",
+        "--singles", limits.singles, "--worker", worker.pid, "--metrics-file", directory / "metrics.json",
     ]  # fmt: skip
     driver = ManagedProcess.start(
         f"the driver of {row.system.name}", command, log=directory / "driver.log", env=env, cwd=directory

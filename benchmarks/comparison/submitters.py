@@ -23,15 +23,15 @@ def open_async_submitter(
 ) -> Iterator[Submit]:
     """Yield a submitter that keeps up to `concurrency` confirms in flight, on uvloop as the fastest event loop."""
 
-    async def some(turns: Iterator[None]) -> None:
-        for _ in turns:
+    async def some(remaining: Iterator[None]) -> None:
+        for _ in remaining:
             await send()
 
     async def many(number: int) -> None:
-        turns = iter(repeat(None, number))
+        remaining = iter(repeat(None, number))
         async with asyncio.TaskGroup() as group:
             for _ in range(min(number, concurrency)):
-                group.create_task(some(turns))
+                group.create_task(some(remaining))
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(_call_async(start))

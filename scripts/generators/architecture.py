@@ -17,7 +17,11 @@ SOURCES = {"warrener": ROOT / "common/warrener", "warrener_services": ROOT / "se
 def get_layers(container: str) -> list[list[str]]:
     """Return the modules of each layer according to the import contract, starting with the highest layer."""
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-    (layers,) = (one["layers"] for one in contracts if one["type"] == "layers" and one["containers"] == [container])
+    (layers,) = (
+        contract["layers"]
+        for contract in contracts
+        if contract["type"] == "layers" and contract["containers"] == [container]
+    )
     return [re.split(r" [|:] ", layer) for layer in layers]
 
 

@@ -341,8 +341,8 @@ def _build_message(body: type[MessageBody], signature: str | None) -> dict[str, 
 
 
 def _build_schemas() -> dict[str, Any]:
-    wanted = [(body, "validation") for body in MESSAGE_TYPES.values()]
-    _, found = models_json_schema(wanted, ref_template="#/components/schemas/{model}")  # type: ignore[arg-type]
+    models = [(body, "validation") for body in MESSAGE_TYPES.values()]
+    _, found = models_json_schema(models, ref_template="#/components/schemas/{model}")  # type: ignore[arg-type]
     schemas: dict[str, Any] = found["$defs"]
     for body in MESSAGE_TYPES.values():
         schemas[body.__name__]["required"] = sorted({"kind", *schemas[body.__name__].get("required", [])})

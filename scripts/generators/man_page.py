@@ -31,11 +31,11 @@ def _render_commands(above: str, group: Any) -> Iterator[str]:
     for name in group.list_commands(None):
         command = group.commands[name]
         called = f"{above} {name}"
-        arguments = " ".join(_format_parameter(one) for one in command.params if not one.opts[0].startswith("-"))
+        arguments = " ".join(_format_parameter(param) for param in command.params if not param.opts[0].startswith("-"))
         yield from (f".SS {_escape_roff(f'{called} {arguments}'.strip())}", *_render_text(command.help))
-        for one in command.params:
-            if one.name not in _SHARED and one.help:
-                yield from (".TP", rf"\fB{_escape_roff(_format_parameter(one))}\fR", *_render_text(one.help))
+        for param in command.params:
+            if param.name not in _SHARED and param.help:
+                yield from (".TP", rf"\fB{_escape_roff(_format_parameter(param))}\fR", *_render_text(param.help))
         yield from _render_text(command.epilog)
         if hasattr(command, "commands"):
             yield from _render_commands(called, command)

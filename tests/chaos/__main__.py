@@ -74,7 +74,8 @@ def _parse_options() -> argparse.Namespace:
         description="Inject faults into a fleet on virtual hosts (network namespaces) under load, and check that its"
         " guarantees hold. Requires root.",
         epilog="Prints a table to standard error and one line of JSON to standard output. The exit code is non-zero if"
-        " anything was lost, doubled, stuck, unexpected or late. The same seed gives the same load and the same faults,"
+        " anything was lost, duplicated, stuck, unexpected or late. "
+        "The same seed gives the same load and the same faults,"
         " but their timing depends on the machine.",
     )
     campaigns = parser.add_subparsers(dest="campaign", required=True, metavar="campaign")

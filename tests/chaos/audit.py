@@ -101,15 +101,15 @@ async def audit_installation(
         stored: dict[str, Any] = json.loads(row["line"])
         history.append("stored", **stored)
     for message in await inspector.find_inconsistencies():
-        history.append("wrong", text=message, kind="unexpected")
-    history.append("strays", count=await inspector.count("SELECT count(*) FROM stale_reports") or 0)
+        history.append("violation", text=message, kind="unexpected")
+    history.append("stale_reports", count=await inspector.count("SELECT count(*) FROM stale_reports") or 0)
     dead_letters = (
         await inspector.fetch_rows("SELECT reason, count(*) AS times FROM dead_letters GROUP BY reason") or []
     )
     for row in dead_letters:
-        history.append("parked", reason=row["reason"], times=row["times"])
+        history.append("dead_letter", reason=row["reason"], times=row["times"])
     for process in await _find_leaked_processes(installation):
-        history.append("wrong", text=f"a process of a finished job is still running: {process}", kind="stuck")
+        history.append("violation", text=f"a process of a finished job is still running: {process}", kind="stuck")
 
 
 async def _find_leaked_processes(installation: ChaosInstallation) -> list[str]:
@@ -148,5 +148,5 @@ class SubmittingCampaign(TrialRecorder):
             self.record_violation("some runs are still unfinished after the campaign", "stuck")
         for row in await inspector.fetch_rows(build_stored_runs_query("TRUE")) or []:
             self.history.append("stored", **json.loads(row["line"]))
-        self.history.append("strays", count=await inspector.count("SELECT count(*) FROM stale_reports") or 0)
+        self.history.append("stale_reports", count=await inspector.count("SELECT count(*) FROM stale_reports") or 0)
         await inspector.close()

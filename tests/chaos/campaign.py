@@ -56,8 +56,8 @@ class Campaign(TrialRecorder):
 
     def get_mail_delay_s(self, phrase: str, since_s: float) -> float | None:
         """Return the seconds from `since_s` to the first email that contains `phrase` as whole words, or `None`."""
-        has_them = re.compile(rf"\b{re.escape(phrase)}\b").search
-        moments = [line["at"] for line in self.history.mails if line["at"] >= since_s and has_them(line["text"])]
+        has_workers = re.compile(rf"\b{re.escape(phrase)}\b").search
+        moments = [line["at"] for line in self.history.mails if line["at"] >= since_s and has_workers(line["text"])]
         return min(moments) - since_s if moments else None
 
     async def wait_for_new_work(self, since_s: float, *, kind: str = "", host: str = "") -> float | None:
@@ -88,16 +88,18 @@ class Campaign(TrialRecorder):
 
     async def warm_up(self, *kinds: str) -> None:
         """Wait until every worker of these kinds has started a task. Before that, a fault would have no effect."""
-        wanted = {
+        expected = {
             (kind, worker_host.name)
             for kind in kinds or ("job", "call")
             for worker_host in self.installation.worker_hosts
         }
         started_s = now_s()
-        while wanted:
-            wanted -= {(line["kind"], line["host"]) for line in self.history.poll()}
+        while expected:
+            expected -= {(line["kind"], line["host"]) for line in self.history.poll()}
             if now_s() - started_s > 150:
-                raise SystemExit(f"no task started on {sorted(wanted)}; see the logs in {self.installation.directory}")
+                raise SystemExit(
+                    f"no task started on {sorted(expected)}; see the logs in {self.installation.directory}"
+                )
             await asyncio.sleep(_POLL_INTERVAL_S)
 
 
@@ -117,9 +119,9 @@ class CampaignPlan:
     load: Callable[[LoadGenerator, CampaignOptions], Iterator[LoadRequest]] = lambda load, _: load.generate_mixed()
     settings: Mapping[str, str] = field(default_factory=lambda: FAST_SETTINGS)
     short_settings: Mapping[str, str] = field(default_factory=dict)
-    prepare: Callable[[Path], None] = lambda _folder: None
+    prepare: Callable[[Path], None] = lambda _directory: None
     """Called with the campaign's directory before anything starts."""
-    get_host_env: Callable[[Path, str], Mapping[str, str]] = lambda _folder, _host: {}
+    get_host_env: Callable[[Path, str], Mapping[str, str]] = lambda _directory, _host: {}
     forbids_retries: bool = False
     """Whether it is a violation if any task needs a second attempt."""
     end_timeout_s: float = END_TIMEOUT_S
@@ -177,7 +179,7 @@ async def _run_load_and_faults(
 
 
 def _options_to_dict(options: CampaignOptions) -> dict[str, object]:
-    return {one.name: getattr(options, one.name) for one in fields(options)}
+    return {field.name: getattr(options, field.name) for field in fields(options)}
 
 
 @asynccontextmanager

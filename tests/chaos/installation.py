@@ -4,7 +4,7 @@ The hosts are:
 
     servers      RabbitMQ and PostgreSQL.
     head-1, …    One scheduler each. The first also runs the gateway and the gossip service.
-    meadow-1, …  One job worker and one Python worker each.
+    node-1, …    One job worker and one Python worker each.
 
 Every host except `servers` runs a Serf agent. The driver process is on the same network, so it can reach everything
 that it observes. It reaches the gateway through a Unix socket.
@@ -45,8 +45,8 @@ _MAIL_SETTINGS = {
     "WARRENER_MAIL_TO": "admin@burrow.example",
     "WARRENER_ALERT_WINDOW": "2s",  # Many hosts fail at once, and the campaign waits for the email about each of them.
 }
-_AUXILIARY_SERVICES = ("gossip", "mailbox")
-_WITHOUT_HOST_ENV = ("mailbox",)
+_AUXILIARY_SERVICES = ("gossip", "smtp")
+_WITHOUT_HOST_ENV = ("smtp",)
 """The processes that do not get the variables from `get_host_env`."""
 
 
@@ -91,7 +91,7 @@ class ChaosInstallation:
             scheduler_hosts, worker_hosts = self._counts
             self.servers = self.hosts.add("servers")
             self.scheduler_hosts = [self.hosts.add(f"head-{n + 1}") for n in range(scheduler_hosts)]
-            self.worker_hosts = [self.hosts.add(f"meadow-{n + 1}") for n in range(worker_hosts)]
+            self.worker_hosts = [self.hosts.add(f"node-{n + 1}") for n in range(worker_hosts)]
             self.rabbitmq = RabbitMQNode(self.directory / "rabbitmq", location=self.servers.location)
             self.postgresql = PostgreSQLServer(self.directory / "postgresql", self.servers.location)
             self.postgresql.start()
@@ -134,7 +134,7 @@ class ChaosInstallation:
             self.start(f"scheduler-{head.name}", head, "-m", "warrener_services.scheduler")
         self.start("gateway", self.scheduler_hosts[0], "-m", "warrener_services.gateway")
         if self._serf:
-            self.start("mailbox", self.scheduler_hosts[0], "-m", "tests.chaos.smtp_recorder", str(self.history))
+            self.start("smtp", self.scheduler_hosts[0], "-m", "tests.chaos.smtp_recorder", str(self.history))
             self.start("gossip", self.scheduler_hosts[0], "-m", "warrener_services.gossip", **_MAIL_SETTINGS)
         for worker_host in self.worker_hosts:
             self.start(f"job-{worker_host.name}", worker_host, "-m", "warrener_services.job_submission")
@@ -217,14 +217,14 @@ class ChaosInstallation:
 
     def list_job_processes(self, runs: Iterable[str] = ()) -> list[str]:
         """Describe the running processes that belong to the jobs of these runs, or of any run if none is given."""
-        wanted, found = {f"WARRENER_RUN={run}".encode() for run in runs}, []
+        run_variables, found = {f"WARRENER_RUN={run}".encode() for run in runs}, []
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit():
                 continue
             with suppress(OSError):
                 variables = (entry / "environ").read_bytes().split(b"\0")
-                mine = [variable for variable in variables if variable.startswith(b"WARRENER_RUN=")]
-                if mine and (not wanted or wanted & set(mine)):
+                matching = [variable for variable in variables if variable.startswith(b"WARRENER_RUN=")]
+                if matching and (not run_variables or run_variables & set(matching)):
                     command = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-                    found.append(f"{entry.name} {mine[0].decode()} {command:.80}")
+                    found.append(f"{entry.name} {matching[0].decode()} {command:.80}")
         return found

@@ -316,7 +316,7 @@ async def test_topic_exchange_copies_to_every_matching_queue(broker):
 
 
 @pytest.mark.parametrize(
-    ("pattern", "key", "wanted"),
+    ("pattern", "key", "expected"),
     [
         ("#", "a.b", True),
         ("*", "a", True),
@@ -328,12 +328,12 @@ async def test_topic_exchange_copies_to_every_matching_queue(broker):
         ("#.b", "a.b.c", False),
     ],
 )
-async def test_topic_patterns(broker, pattern, key, wanted):
+async def test_topic_patterns(broker, pattern, key, expected):
     subscription = await broker.subscribe(
         [QueueDeclaration("q", [(EVENTS_EXCHANGE, pattern)], exclusive=True)], prefetch=1
     )
     sending = broker.publish(make_message("x", key=key, exchange=EVENTS_EXCHANGE))
-    if wanted:
+    if expected:
         await sending
         await receive_exactly(subscription, 1)
     else:
@@ -600,7 +600,7 @@ async def test_closed_subscriptions_are_garbage_collected(broker):
         del subscription
     gc.collect()
     # A library may still hold a reference to the last subscription.
-    assert [one() for one in stored[:2]] == [None, None]
+    assert [item() for item in stored[:2]] == [None, None]
     assert await broker.is_ready()
 
 

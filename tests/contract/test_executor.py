@@ -154,7 +154,7 @@ def staging(directory: Path) -> Iterator[ExecutorTestbed]:
         arriving = site.root / "runs"
         yield ExecutorTestbed(
             site, lambda: StageExecutor(open_transfers(site, stage_hosts=("127.0.0.1",))), *items,
-            busy=lambda: any(one.is_file() for one in arriving.rglob("*")),
+            busy=lambda: any(path.is_file() for path in arriving.rglob("*")),
         )  # fmt: skip
 
 
@@ -177,7 +177,7 @@ def environments(directory: Path) -> Iterator[ExecutorTestbed]:
 
 
 BEHAVIORS = {
-    "well": executors.TaskBehavior(0.5, "well", 0.1),
+    "well": executors.TaskBehavior(0.5, "success", 0.1),
     "fails": executors.TaskBehavior(0.5, "exit", 0.1),
     "endless": executors.TaskBehavior(1e6, "hang", 0.1),
 }
@@ -202,12 +202,12 @@ def simulated(_directory: Path, *, kind: TaskKind) -> Iterator[ExecutorTestbed]:
 
 TESTBEDS: dict[str, Callable[[Path], Iterator[ExecutorTestbed]]] = {
     "jobs": jobs,
-    "calls": lambda folder: calls(folder, blocks=False),
-    "calls that block": lambda folder: calls(folder, blocks=True),
+    "calls": lambda directory: calls(directory, blocks=False),
+    "calls that block": lambda directory: calls(directory, blocks=True),
     "staging": staging,
     "environments": environments,
-    "simulated jobs": lambda folder: simulated(folder, kind=TaskKind.JOB),
-    "simulated calls": lambda folder: simulated(folder, kind=TaskKind.CALL),
+    "simulated jobs": lambda directory: simulated(directory, kind=TaskKind.JOB),
+    "simulated calls": lambda directory: simulated(directory, kind=TaskKind.CALL),
 }
 
 

@@ -19,10 +19,10 @@ from warrener.worker.persistence.spool import DirectorySpool, WorkerStorage
 StorageFactory = Callable[[], WorkerStorage]
 
 
-@pytest.fixture(params=["a folder", "memory", "simulated"])
+@pytest.fixture(params=["a directory", "memory", "simulated"])
 def open_storage(request: pytest.FixtureRequest, tmp_path: Path) -> StorageFactory:
     """Provide a function that opens the same worker's storage, as each new worker instance does."""
-    if request.param == "a folder":
+    if request.param == "a directory":
         return lambda: DirectorySpool(tmp_path / "spool" / "w1")
     stored = MemorySpool() if request.param == "memory" else SimSpool(Random(1), FaultRates())
     return lambda: stored
@@ -32,7 +32,7 @@ async def test_reports_are_stored_until_deleted(open_storage: StorageFactory) ->
     assert list(await open_storage().load()) == []
     await open_storage().put([make_spooled_report(0), make_spooled_report(1)])
     await open_storage().put([make_spooled_report(1, "newer")])
-    assert sorted(await open_storage().load(), key=lambda one: one.report.n) == [
+    assert sorted(await open_storage().load(), key=lambda item: item.report.n) == [
         make_spooled_report(0),
         make_spooled_report(1, "newer"),
     ]

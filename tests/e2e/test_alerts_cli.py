@@ -152,15 +152,15 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
     def flow(name: str, on: str, command: str, **more: str) -> dict[str, object]:
         return {"workflow": name, "notify": {"on": [on]}, "tasks": {"t": {"job": {"shell": command}, **more}}}
 
-    def reported(owner: str) -> str:
-        return "".join(one.get_body("plain").get_content() for one in server.mails if one["To"].startswith(owner))
+    def read_emails(owner: str) -> str:
+        return "".join(mail.get_body("plain").get_content() for mail in server.mails if mail["To"].startswith(owner))
 
     testbed.environment["WARRENER_ALERT_WINDOW"] = "0.2s"
     async with testbed.up(), AsyncClient(f"unix:{testbed.directory}/state/gateway.sock") as client:
         for owner in ("bob", "eve"):
             await client.set_email_address(f"{owner}@example.org", owner=owner)
         await server.wait_for_mails(2)
-        code = reported("bob").partition("admin emails confirm ")[2].split()[0]
+        code = read_emails("bob").partition("admin emails confirm ")[2].split()[0]
         assert "sent to bob@example.org" in (await testbed.run("admin", "emails", "confirm", code))[1]
         assert "no confirmed email address" in (await client.submit(flow("untold", "ended", "true"), owner="eve")).note
         await (await client.submit(flow("untold", "failed", "sleep 0.1", deadline="0.01s"), owner="bob")).wait()
@@ -168,8 +168,10 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
         await client.submit(flow("slow", "late", "sleep 0.1", deadline="0.01s"), owner="bob")
         await (bad := await client.submit(flow("bad", "failed", "false"), owner="bob")).wait()
         await client.rerun(bad.id)
-        wanted = {"fine has succeeded": 6, "bad has failed": 2, "t of slow": 1}
-        await server.wait_until(lambda: all(reported("bob").count(args) >= times for args, times in wanted.items()))
-    assert "runs ended" in reported("bob"), "they are folded"
-    assert "untold" not in reported("bob") + reported("eve")
-    assert "of fine" not in reported("ada"), "admins get no mails of owners"
+        expected = {"fine has succeeded": 6, "bad has failed": 2, "t of slow": 1}
+        await server.wait_until(
+            lambda: all(read_emails("bob").count(args) >= times for args, times in expected.items())
+        )
+    assert "runs ended" in read_emails("bob"), "they are folded"
+    assert "untold" not in read_emails("bob") + read_emails("eve")
+    assert "of fine" not in read_emails("ada"), "admins get no mails of owners"

@@ -145,16 +145,16 @@ def test_failing_jobs_report_reason_and_do_not_affect_others(terminal: MistakeTe
     assert "(WARRENER_OUTPUT) is not JSON" in output
     assert "is larger than 65536 bytes" in output
     assert "tasks.output.output has no 'y'; it has x" in output
-    for fine in ("forks", "reads", "output"):
-        assert any(line.startswith(fine) and "succeeded" in line for line in output.splitlines()), output
+    for name in ("forks", "reads", "output"):
+        assert any(line.startswith(name) and "succeeded" in line for line in output.splitlines()), output
     assert not _is_running(["sleep", "3333"])
 
 
 def _is_running(command: list[str]) -> bool:
-    wanted = b"".join(token.encode() + b"\0" for token in command)
+    cmdline = b"".join(token.encode() + b"\0" for token in command)
     for directory in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if (directory / "cmdline").read_bytes() == wanted:
+            if (directory / "cmdline").read_bytes() == cmdline:
                 return True
     return False
 

@@ -74,7 +74,7 @@ def test_short_campaign_has_no_lost_duplicated_stuck_or_unexpected_runs(campaign
     about = f"TEST_SEED={SEED}\n{err}"
     assert out, about
     text = json.loads(out)
-    wrong = {kind: text[kind] for kind in ("lost", "doubled", "stuck", "unexpected")}
+    wrong = {kind: text[kind] for kind in ("lost", "duplicated", "stuck", "unexpected")}
     assert wrong == dict.fromkeys(wrong, 0), about
     # `late` is not checked, because a machine that runs tests may be busy with other work.
     assert text["trials"] >= 4, about

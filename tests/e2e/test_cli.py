@@ -40,13 +40,13 @@ tasks:
     needs: [boom]
     job: {argv: [echo, never]}
 """
-WAYS = """\
+INVOCATIONS = """\
 workflow: ways
 tasks:
   way: {switch: {on: "'left'", cases: {left: left}, default: right}}
   left: {needs: [{task: way, case: left}], job: {argv: ["false"]}}
   right: {needs: [{task: way, case: right}], job: {argv: ["true"]}}
-  mend: {needs: [{task: left, on: failed}], handles_failure: true, job: {argv: ["true"]}}
+  undo: {needs: [{task: left, on: failed}], handles_failure: true, job: {argv: ["true"]}}
 """
 LONG = """\
 workflow: long
@@ -97,7 +97,7 @@ def _terminal(directory: Path) -> Terminal:
         ("bad", BAD),
         ("slow", SLOW),
         ("long", LONG),
-        ("ways", WAYS),
+        ("ways", INVOCATIONS),
         ("nobody", NOBODY),
     ):
         (directory / f"{name}.yaml").write_text(text)
@@ -144,7 +144,7 @@ def test_status_graph_draws_run(terminal: Terminal) -> None:
         "○ way  ✓ succeeded",
         "├─╮",
         "● │ left  ✗ failed  the command ended with exit code 1  if way case left",
-        "● │ mend  ✓ succeeded  if left failed",
+        "● │ undo  ✓ succeeded  if left failed",
         "  ● right  – skipped  way selected the case left  if way case right",
     ]
 
@@ -338,7 +338,7 @@ def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
 
 
 @pytest.mark.parametrize(
-    ("args", "code", "sentence"),
+    ("args", "code", "message"),
     [
         (("submit", "hello.yaml", "-p", "whom=you"), 2, "no such parameter; did you mean 'who'?"),
         (("submit", "hello.yaml", "--owner", "Not A Name"), 2, "owner"),
@@ -350,11 +350,11 @@ def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
     ],
 )
 def test_invalid_input_prints_one_line_error(
-    terminal: Terminal, args: tuple[str, ...], code: int, sentence: str
+    terminal: Terminal, args: tuple[str, ...], code: int, message: str
 ) -> None:
     done = terminal.run(*args)
     assert done.returncode == code
-    assert sentence in done.stderr
+    assert message in done.stderr
     assert done.stderr.startswith("warrener: ")
     assert "Traceback" not in done.stderr
     assert len(done.stderr.splitlines()) == 1
@@ -371,7 +371,7 @@ def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tup
 
 
 @pytest.mark.parametrize(
-    ("args", "sentence"),
+    ("args", "message"),
     [
         (("submit", "nope.yaml"), "nope.yaml: cannot be read: No such file or directory"),
         (("submit", "hello.yaml", "-p", "who"), "write a parameter as name=value"),
@@ -420,11 +420,11 @@ def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tup
         (("nonsense",), "No such command"),
     ],
 )
-def test_invalid_input_exits_with_2_without_traceback(offline: Terminal, args: tuple[str, ...], sentence: str) -> None:
+def test_invalid_input_exits_with_2_without_traceback(offline: Terminal, args: tuple[str, ...], message: str) -> None:
     (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
     done = offline.run(*args)
     assert done.returncode == 2
-    assert sentence in done.stderr
+    assert message in done.stderr
     assert "Traceback" not in done.stderr
 
 

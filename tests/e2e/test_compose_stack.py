@@ -118,9 +118,9 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
     assert trial.returncode == 0, f"--seed {SEED}\n{trial.stdout}{trial.stderr}"
     assert "every run is accounted for" in trial.stdout
 
-    reported = _stack("ps")
-    assert reported.returncode == 0, reported.stdout
-    assert {line.split()[0] for line in reported.stdout.splitlines()} == set(stack.list_services())
+    output = _stack("ps")
+    assert output.returncode == 0, output.stdout
+    assert {line.split()[0] for line in output.stdout.splitlines()} == set(stack.list_services())
     for name, container in stack.list_containers().items():
         user = stack.docker("exec", container.id, "id", "-u").strip()
         if name not in ("broker", "database"):

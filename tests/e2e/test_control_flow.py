@@ -105,7 +105,7 @@ def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, 
         assert client.get_status(run.id, wait_s=5).state in ("accepted", "running")
     terminal.check_output("runs", "update", run.id, "-p", "year=2014", "--reason", "a slip")
     (terminal.directory / "more.yaml").write_text(
-        'tasks: {third: {needs: [second], job: {shell: "cat year > copy; test -e mended"}}}'
+        'tasks: {third: {needs: [second], job: {shell: "cat year > copy; test -e fixed"}}}'
     )
     terminal.check_output("tasks", "add", run.id, "more.yaml")
     while len(client.get_status(run.id).tasks) < 3:
@@ -114,8 +114,8 @@ def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, 
     assert run.wait(60).state == "failed"
     assert (directory / "copy").read_text() == "2014\n"
     wf.task("third", needs=["second"], job={"argv": ["test", "-e", "copy"]})
-    (terminal.directory / "mended.yaml").write_text(wf.to_yaml())
-    terminal.check_output("rerun", run.id, "--with", "mended.yaml")
+    (terminal.directory / "fixed.yaml").write_text(wf.to_yaml())
+    terminal.check_output("rerun", run.id, "--with", "fixed.yaml")
     while client.get_task(run.id, "third").attempt == 1:
         client.get_status(run.id, wait_s=1, etag="")
     assert run.wait(60).state == "succeeded"
@@ -152,7 +152,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
     task = client.get_task(run.id, "solve")
-    assert (task.attempt, [one.transition for one in task.attempts]) == (3, ["repeat", "repeat"])
+    assert (task.attempt, [attempt.transition for attempt in task.attempts]) == (3, ["repeat", "repeat"])
 
 
 def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:

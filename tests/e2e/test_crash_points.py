@@ -151,11 +151,13 @@ _SCENARIO_ONLY_POINTS = {point for point, _ in SCENARIOS if not point.startswith
 POINTS = sorted(name for name in CRASH_POINTS.keys() - _SCENARIO_ONLY_POINTS if not name.startswith("gossip."))
 
 
-@pytest.mark.parametrize(("point", "story"), sample(SCENARIOS, 1))
-async def test_run_finishes_correctly_despite_crash(point: str, story: Any, testbed: MultiProcessInstallation) -> None:
+@pytest.mark.parametrize(("point", "scenario"), sample(SCENARIOS, 1))
+async def test_run_finishes_correctly_despite_crash(
+    point: str, scenario: Any, testbed: MultiProcessInstallation
+) -> None:
     async with AsyncClient(testbed.settings.listen_url) as client, open_store(testbed.settings.store_url) as store:
         await wait_until(client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
-        await story(CrashScenario(testbed, client, store, point))
+        await scenario(CrashScenario(testbed, client, store, point))
 
 
 @pytest.mark.parametrize("point", sample(POINTS, 4))
@@ -240,7 +242,7 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
         await run.wait()
         ended = await client.get_task(run.id, "first")
     fleet.stop("job_submission@2")
-    print(f"placed anew after {took_s:.1f} s")  # noqa: T201 - Useful in the test report.
+    print(f"requeued after {took_s:.1f} s")  # noqa: T201 - Useful in the test report.
     assert (ended.state, ended.attempt, ended.tries) == ("succeeded", 2, 0), ended.message
     assert 20 < took_s <= 40
 

@@ -128,7 +128,7 @@ def test_signed_webhook_is_ingested_once_and_delivered_in_order(
                 == status
             )
         wait_until_sync(lambda: len(ScriptedHttpHandler.events) >= 2)
-        assert [one["partition"] for one in ScriptedHttpHandler.events] == ["1", "2"]
+        assert [event["partition"] for event in ScriptedHttpHandler.events] == ["1", "2"]
         headers = {"Authorization": f"Bearer {TOKEN}", "Last-Event-ID": str(ScriptedHttpHandler.events[0]["offset"])}
         with anonymous_client.stream("GET", "subscriptions/out/stream", headers=headers) as stream:
             assert next(stream.iter_lines()) == f"id: {ScriptedHttpHandler.events[1]['offset']}"

@@ -31,7 +31,7 @@ SCRIPT = 'echo "$WARRENER_ATTEMPT" >> ran; while [ ! -e go ]; do sleep 0.2; done
 async def failover_group() -> AsyncIterator[FailoverGroup]:
     if why := get_skip_reason():
         pytest.skip(why)
-    with tempfile.TemporaryDirectory(prefix="warrener-keepers-") as directory:  # The PostgreSQL user needs access.
+    with tempfile.TemporaryDirectory(prefix="warrener-failover-") as directory:  # The PostgreSQL user needs access.
         async with FailoverGroup(Path(directory), size=2) as worker_group:
             yield worker_group
 

@@ -66,7 +66,7 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
 
     assert orchestrator.returncode == 0, errors.decode()
     totals = json.loads(output.splitlines()[-1])
-    assert (totals["accepted"], totals["lost"], totals["doubled"]) == (RUNS, 0, 0)
+    assert (totals["accepted"], totals["lost"], totals["duplicated"]) == (RUNS, 0, 0)
     assert alert["Subject"].startswith(f"[warrener] Worker lost: {VICTIM}")
     assert smtp.recipients[0] == "admin@lab.example"
 

@@ -145,14 +145,14 @@ def test_cancelling_future_stops_function(client: Client, up: UpProcess) -> None
 
 def test_closing_client_sends_pending_cancellations_and_leaves_other_calls(up: UpProcess) -> None:
     with Client(up.gateway) as client:
-        unwanted, wanted = (client.call("sums.wait_for", name=name) for name in ("unwanted", "wanted"))
+        unwanted, expected = (client.call("sums.wait_for", name=name) for name in ("unwanted", "wanted"))
         wait_until_sync((up.directory / "unwanted.begun").exists)
         wait_until_sync((up.directory / "wanted.begun").exists)
         unwanted.cancel()
     with pytest.raises(RuntimeError, match="the client is closed"):
         client.call("sums.add", a=1)
     with pytest.raises(GatewayUnavailableError, match=r"the client was closed, but run \w{16} continues") as raised:
-        wanted.result(1)
+        expected.result(1)
     wait_until_sync((up.directory / "unwanted.stopped").exists)
     (up.directory / "wanted").touch()
     run = str(raised.value).split("run ")[1].split()[0]
@@ -262,6 +262,6 @@ def test_calls_example_prints_expected_output(up: UpProcess) -> None:
         env=os.environ | {"WARRENER_GATEWAY": up.gateway}, capture_output=True, text=True, timeout=240, check=True,
     )  # fmt: skip
     lines = done.stdout.splitlines()
-    assert lines[:2] == ["{'path': 'meadow-128.png', 'size': 128}", "meadow-0-64.png"]
+    assert lines[:2] == ["{'path': 'photo-128.png', 'size': 128}", "photo-0-64.png"]
     assert "{'path': 'a-128.png', 'size': 128}" in lines[-2:]
     assert any(line.startswith("None failed: error images.thumbnail (run ") for line in lines[-2:])

@@ -32,12 +32,12 @@ def terminal() -> Iterator[Terminal]:
 def test_template_workflow_succeeds(terminal: Terminal, template: str, description: str) -> None:
     run = json.loads(terminal.check_output("submit", f"{template}.yaml", "--watch", "--json"))
     assert run["state"] == "succeeded"
-    reported = (
+    output = (
         terminal.check_output("logs", run["id"], "report")
         if template == "pipeline"
         else json.dumps(run, ensure_ascii=False)
     )
-    assert description in reported
+    assert description in output
 
 
 def test_pipeline_can_be_rerun_from_first_task(terminal: Terminal) -> None:

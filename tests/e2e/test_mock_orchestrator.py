@@ -29,7 +29,7 @@ def test_every_run_is_accounted_for(shape: str) -> None:
     done = subprocess.run([*command, "--fail", "0.5"], capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stderr
     sums = json.loads(done.stdout.splitlines()[-1])
-    assert (sums["accepted"], sums["lost"], sums["doubled"]) == (5, 0, 0)
+    assert (sums["accepted"], sums["lost"], sums["duplicated"]) == (5, 0, 0)
     assert sums["succeeded"] + sums["failed"] == 5
 
 

@@ -114,9 +114,9 @@ async def test_frozen_scheduler_is_fenced_and_rejoins(testbed: MultiProcessInsta
             os.kill(testbed.fleet.pid("scheduler@3"), signal.SIGCONT)
         took_s = await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
         text = testbed.fleet.read_log("scheduler@3")[begins:]
-        (reported,) = [line for line in text.splitlines() if "reloading state from the database" in line][:1]
-        assert "another scheduler has taken over" in reported or "is not available" in reported, reported
-        print(f"back within {took_s:.1f} s: {reported}")  # noqa: T201
+        (log_line,) = [line for line in text.splitlines() if "reloading state from the database" in line][:1]
+        assert "another scheduler has taken over" in log_line or "is not available" in log_line, log_line
+        print(f"back within {took_s:.1f} s: {log_line}")  # noqa: T201
 
 
 async def test_shards_are_rebalanced_when_fourth_scheduler_joins_and_leaves(
@@ -125,12 +125,12 @@ async def test_shards_are_rebalanced_when_fourth_scheduler_joins_and_leaves(
     async with under_load(testbed, tmp_path, "fourth") as leaders:
         await asyncio.to_thread(testbed.fleet.start, "scheduler@4")
         try:
-            came_s = await leaders.wait_until_balanced(*SCHEDULERS, "scheduler@4", within_s=JOINED_WITHIN_S)
+            arrived_s = await leaders.wait_until_balanced(*SCHEDULERS, "scheduler@4", within_s=JOINED_WITHIN_S)
             await leaders.history.wait_for_more_starts(IN_FLIGHT)
         finally:
             await asyncio.to_thread(testbed.fleet.stop, "scheduler@4")
         left_s = await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
-        print(f"joined within {came_s:.1f} s, left within {left_s:.1f} s")  # noqa: T201
+        print(f"joined within {arrived_s:.1f} s, left within {left_s:.1f} s")  # noqa: T201
 
 
 async def test_each_occurrence_has_one_run_while_two_schedulers_are_killed(
@@ -154,7 +154,7 @@ async def test_each_occurrence_has_one_run_while_two_schedulers_are_killed(
         seconds = [began.replace(microsecond=0) + n * SECOND for n in range(1, (ended - began) // SECOND)]
 
         def fired(tx: Transaction) -> list[list[datetime]]:
-            runs = [tx.runs.list(RunFilter(workflow=one["workflow"], limit=1_000)) for one in workflows]
+            runs = [tx.runs.list(RunFilter(workflow=workflow["workflow"], limit=1_000)) for workflow in workflows]
             return [sorted(run.logical_time for run in its)[: len(seconds)] for its in runs]
 
         await wait_until(

@@ -55,7 +55,7 @@ def testbed(testbed: MultiProcessInstallation) -> MultiProcessInstallation:
 @pytest_asyncio.fixture
 async def client(testbed: MultiProcessInstallation) -> AsyncIterator[AsyncClient]:
     async with AsyncClient(testbed.settings.listen_url) as client:
-        await until(client.list_workers, lambda found: sum(one.state == "up" for one in found) >= 4)
+        await until(client.list_workers, lambda found: sum(item.state == "up" for item in found) >= 4)
         yield client
 
 
@@ -65,12 +65,12 @@ async def until(poll: Callable[[], Any], good: Callable[[Any], Any], within_s: f
 
 
 async def wait_for_state(client: AsyncClient, run: str, task: str, *states: str) -> TaskDetailView:
-    found: TaskDetailView = await until(lambda: client.get_task(run, task), lambda one: one.state in states)
+    found: TaskDetailView = await until(lambda: client.get_task(run, task), lambda item: item.state in states)
     return found
 
 
 async def worker(client: AsyncClient, name: str) -> WorkerView:
-    return next(one for one in await client.list_workers() if one.name == name)
+    return next(worker for worker in await client.list_workers() if worker.name == name)
 
 
 def find_sleep_processes(mark: str) -> list[int]:
@@ -125,7 +125,7 @@ async def test_rolling_restart_of_all_services_loses_and_duplicates_nothing(
         assert not verdict.messages, f"TEST_SEED={SEED}, logs in {testbed.logs}\n" + "\n".join(verdict.messages)
         seen.history.poll()
         started = Counter((line["run"], line["task"]) for line in seen.history.starts if line["kind"] == "job")
-        assert [job for job, times in started.items() if times > 1] == [], "a running job was lost, and begun anew"
+        assert [job for job, times in started.items() if times > 1] == [], "a running job was lost, and started again"
         assert verdict.runs > RATE_PER_S * len(ROLLING)
 
 
@@ -154,8 +154,8 @@ async def test_on_lost_decides_what_happens_to_tasks_of_killed_worker(
         again = await wait_for_state(client, run.id, "again", "ready")
         # The first attempt was lost with its worker. Until the worker's death is detected, another attempt may be
         # dispatched to it and time out.
-        assert {one.cause for one in again.attempts} == {"lost"}
-        assert not find_sleep_processes(mark), "its runner ended it before it was placed anew"
+        assert {attempt.cause for attempt in again.attempts} == {"lost"}
+        assert not find_sleep_processes(mark), "its runner ended it before it was requeued"
         held = await wait_for_state(client, run.id, "held", "unreachable")
         assert "held" in (held.message or "")
         go.touch()
@@ -182,7 +182,7 @@ async def test_job_lost_with_its_host_restarts_without_using_retry(
     await asyncio.to_thread(testbed.restart, "job_submission")
     job_view = await wait_for_state(client, run.id, "job", "succeeded")
     assert (job_view.attempt, job_view.tries, job_view.output) == (2, 0, 2)
-    assert [one.cause for one in job_view.attempts][:1] == ["lost"]
+    assert [attempt.cause for attempt in job_view.attempts][:1] == ["lost"]
 
 
 def _sleeping(mark: str) -> Callable[[], Any]:
@@ -214,7 +214,7 @@ async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
     # If the second worker starts slowly, one more dispatch times out at the frozen worker.
     assert done.worker == "job-submission-2"
     await until(
-        client.list_workers, lambda found: all(one.state == "up" for one in found if one.name == "job-submission")
+        client.list_workers, lambda found: all(item.state == "up" for item in found if item.name == "job-submission")
     )
     later = await client.get_task(run.id, "job")
     assert (later.state, later.attempt, later.output) == (done.state, done.attempt, done.output)
@@ -228,11 +228,11 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     tasks = {"job": {"job": {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done"}}}
     first = await client.submit({"workflow": "first", "tasks": tasks})
     await wait_for_state(client, first.id, "job", "running")
-    reported = await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submision")
-    assert (reported.returncode, "did you mean 'job-submission'?" in reported.stderr) == (2, True)
+    output = await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submision")
+    assert (output.returncode, "did you mean 'job-submission'?" in output.stderr) == (2, True)
     await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--reason", "new disk")
     draining = await until(
-        lambda: worker(client, "job-submission"), lambda one: one.state == "draining" and not one.free
+        lambda: worker(client, "job-submission"), lambda item: item.state == "draining" and not item.free
     )
     assert draining.note.endswith(": new disk")
     waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--wait"))
@@ -247,7 +247,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     assert (await waiting).returncode == 0
     for name in ("job_submission", "scheduler", "scheduler@2"):
         await restart(testbed, name)
-    await until(lambda: worker(client, "job-submission"), lambda one: one.state == "drained" and one.limit == 0)
+    await until(lambda: worker(client, "job-submission"), lambda item: item.state == "drained" and item.limit == 0)
     assert (await client.get_task(second.id, "job")).state == "ready"
     await asyncio.to_thread(warrener, testbed, "workers", "undrain", "job-submission")
     await wait_for_state(client, second.id, "job", "succeeded")
@@ -267,7 +267,7 @@ async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
             await asyncio.to_thread(testbed.restart, "app")
         return await client.get_task(run.id, "die")
 
-    task = await until(poll, lambda one: one.state == "failed")
+    task = await until(poll, lambda item: item.state == "failed")
     assert (task.cause, task.tries, crashes) == ("poison", 0, 3)
     assert "workers crashed 3 times while running this task (app)" in task.message
     fine = await client.submit({"workflow": "fine", "tasks": {"f": {"job": {"argv": ["true"]}}}})
@@ -287,9 +287,9 @@ async def test_worker_on_host_without_free_memory_withholds_slots_and_reports_it
     )
     try:
         found = await until(
-            client.list_workers, lambda all_: any(one.name == "job-submission-3" and one.withheld for one in all_)
+            client.list_workers, lambda all_: any(item.name == "job-submission-3" and item.withheld for item in all_)
         )
-        one = next(one for one in found if one.name == "job-submission-3")
+        one = next(item for item in found if item.name == "job-submission-3")
         assert (one.slots, one.withheld, one.free, one.state) == (8, 8, 0, "up")
         assert one.note == "8 slots withheld because of high host load (WARRENER_LOAD_THROTTLE)"
     finally:

@@ -48,9 +48,9 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         assert "is scheduled to start at" in terminal.check_output("why", run)
         terminal.check_output("workflows", "undeploy", "beat")
         assert "triggered by" in terminal.check_output("workflows", "schedules", "history", "beat")
-        fires = json.loads(terminal.check_output("workflows", "schedules", "history", "beat", "-n", "1000", "--json"))[
-            "occurrences"
-        ]
+        occurrences = json.loads(
+            terminal.check_output("workflows", "schedules", "history", "beat", "-n", "1000", "--json")
+        )["occurrences"]
     noted = log.read_text().split()
-    assert len(noted) == len({*noted}) == sum(one["run"] is not None for one in fires)
+    assert len(noted) == len({*noted}) == sum(occurrence["run"] is not None for occurrence in occurrences)
     assert {"007", "2020-01-01T00:00:02+05:30"} <= {*noted}

@@ -87,11 +87,15 @@ def by_find_links_only(_home: Path, _index: str, wheels: Path) -> dict[str, str]
     return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels)}
 
 
-@pytest.mark.parametrize("reported", [by_variable, by_file, by_find_links_only])
+@pytest.mark.parametrize("configure_index", [by_variable, by_file, by_find_links_only])
 def test_setup_installs_from_index_configured_for_pip(
-    checkout: Path, index: str, tmp_path: Path, reported: Callable[[Path, str, Path], dict[str, str]]
+    checkout: Path, index: str, tmp_path: Path, configure_index: Callable[[Path, str, Path], dict[str, str]]
 ) -> None:
-    environ = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), **reported(tmp_path, index, checkout / "simple/probe")}
+    environ = {
+        "PATH": "/usr/bin:/bin",
+        "HOME": str(tmp_path),
+        **configure_index(tmp_path, index, checkout / "simple/probe"),
+    }
     done = subprocess.run(
         [checkout / "scripts/setup", "run"], env=environ, capture_output=True, text=True, check=False, timeout=60
     )  # The script fails at its last step, because this checkout has no Warrener to install.
@@ -124,5 +128,5 @@ def test_no_script_image_or_document_hard_codes_package_server() -> None:
 def test_lock_files_are_not_limited_to_one_platform_wheel(lock: str) -> None:
     single = re.findall(r"^(\w\S*==\S+).*\n +--hash=\S+$", (ROOT / "requirements" / lock).read_text(), re.MULTILINE)
     assert [
-        one for one in single if "Tag: py3-none-any" not in distribution(one.partition("=")[0]).read_text("WHEEL")
+        item for item in single if "Tag: py3-none-any" not in distribution(item.partition("=")[0]).read_text("WHEEL")
     ] == []

@@ -83,10 +83,10 @@ def describe_run_files(directory: Path) -> dict[str, object]:
 
 
 TARGET_SETTINGS = {
-    "slurm": lambda folder: {"WARRENER_BATCH_SYSTEM": "slurm"},
-    "ssh": lambda folder: {"WARRENER_TARGET_URL": f"ssh://127.0.0.1:{get_shared_sshd().port}{folder}/there"},
-    "here": lambda folder: {},
-    "slurm by ssh": lambda folder: TARGET_SETTINGS["slurm"](folder) | TARGET_SETTINGS["ssh"](folder),
+    "slurm": lambda directory: {"WARRENER_BATCH_SYSTEM": "slurm"},
+    "ssh": lambda directory: {"WARRENER_TARGET_URL": f"ssh://127.0.0.1:{get_shared_sshd().port}{directory}/there"},
+    "here": lambda directory: {},
+    "slurm by ssh": lambda directory: TARGET_SETTINGS["slurm"](directory) | TARGET_SETTINGS["ssh"](directory),
 }
 """The settings that choose where jobs run."""
 

@@ -102,15 +102,15 @@ async def test_agent_files_are_private_and_config_has_no_event_handlers(tmp_path
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
         for name in ("agent.json", "url", "name"):
             assert stat.S_IMODE((directory / name).stat().st_mode) == 0o600
-        reported = json.loads((directory / "agent.json").read_text())
-        assert reported["rpc_addr"].startswith("127.0.0.1:")
-        assert len(reported["rpc_auth"]) >= 16
-        assert reported["event_handlers"] == []
-        assert reported["rejoin_after_leave"]
-        assert reported["leave_on_terminate"]
+        settings = json.loads((directory / "agent.json").read_text())
+        assert settings["rpc_addr"].startswith("127.0.0.1:")
+        assert len(settings["rpc_auth"]) >= 16
+        assert settings["event_handlers"] == []
+        assert settings["rejoin_after_leave"]
+        assert settings["leave_on_terminate"]
         command = Path(f"/proc/{get_agent_pid(agent)}/cmdline").read_bytes()
-        assert reported["rpc_auth"].encode() not in command
-        assert reported["encrypt_key"].encode() not in command
+        assert settings["rpc_auth"].encode() not in command
+        assert settings["encrypt_key"].encode() not in command
 
 
 async def test_dead_agent_is_restarted_with_same_member_name(tmp_path):
@@ -161,20 +161,20 @@ async def test_key_mismatch_is_logged_on_both_sides(tmp_path):
 
 
 async def test_port_in_use_is_logged_and_bound_once_free(tmp_path):
-    wanted = make_config(tmp_path / "agent")
+    config = make_config(tmp_path / "agent")
     with socket.socket() as holder, capture_logs() as logs:
-        holder.bind((wanted.bind.host, wanted.bind.port))
+        holder.bind((config.bind.host, config.bind.port))
         holder.listen()
-        starting = asyncio.create_task(run_until_ready(wanted))
-        await wait_until(lambda: f"another process is listening on {wanted.bind}" in str(logs))
+        starting = asyncio.create_task(run_until_ready(config))
+        await wait_until(lambda: f"another process is listening on {config.bind}" in str(logs))
         assert not starting.done()
         holder.close()
         async with asyncio.timeout(20):
             await starting
 
 
-async def run_until_ready(wanted: SerfAgentConfig) -> None:
-    async with run_agent(wanted, timeouts=QUICK) as agent:
+async def run_until_ready(config: SerfAgentConfig) -> None:
+    async with run_agent(config, timeouts=QUICK) as agent:
         await agent.ready.wait()
 
 
@@ -255,10 +255,10 @@ async def test_second_agent_in_same_directory_is_rejected(tmp_path):
 
 async def test_agent_is_started_from_settings(tmp_path):
     create_keys(tmp_path / "keys")
-    reported = Settings(state=tmp_path, agent=f"localhost:{find_free_port()}", host="doe")
-    async with run_configured_agent(reported) as settings:
+    agent_settings = Settings(state=tmp_path, agent=f"localhost:{find_free_port()}", host="doe")
+    async with run_configured_agent(agent_settings) as settings:
         assert settings.gossip == f"agent://{tmp_path}/agent"
-        assert settings.stop_timeout < reported.stop_timeout
+        assert settings.stop_timeout < agent_settings.stop_timeout
         async with connect_membership(settings.gossip) as membership:
             assert str(await membership.get_local_name()).startswith("doe-")
             assert await membership.get_local_tags() == {"site": "local"}
@@ -297,8 +297,8 @@ async def test_missing_serf_binary_is_reported(tmp_path, monkeypatch):
 
 
 def test_seeds_are_parsed_with_and_without_ports():
-    assert [parse_seed(text) for text in ("meadow", "meadow:1", "10.0.0.1", "[::1]:5", "[::1]", "::1")] == [
-        "meadow:7946", "meadow:1", "10.0.0.1:7946", "[::1]:5", "[::1]:7946", "[::1]:7946",
+    assert [parse_seed(text) for text in ("node", "node:1", "10.0.0.1", "[::1]:5", "[::1]", "::1")] == [
+        "node:7946", "node:1", "10.0.0.1:7946", "[::1]:5", "[::1]:7946", "[::1]:7946",
     ]  # fmt: skip
 
 
@@ -315,18 +315,18 @@ async def test_doctor_checks_supervised_agent(tmp_path, monkeypatch):
     from warrener.core.findings import CheckStatus
     from warrener_services.cli.doctor import membership as doctor
 
-    reported = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
-    (unready,) = await doctor.check_membership(reported)
+    settings = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
+    (unready,) = await doctor.check_membership(settings)
     assert unready.status is CheckStatus.FAULT
     assert "gossip.key" in unready.message
     create_keys(tmp_path / "keys")
-    (not_yet,) = await doctor.check_membership(reported)
-    assert "no service has run an agent" in not_yet.message
-    async with run_configured_agent(reported):
-        well, *_ = await doctor.check_membership(reported)
+    (pending,) = await doctor.check_membership(settings)
+    assert "no service has run an agent" in pending.message
+    async with run_configured_agent(settings):
+        well, *_ = await doctor.check_membership(settings)
         assert well.status is CheckStatus.OK
-    (gone,) = await doctor.check_membership(reported)
+    (gone,) = await doctor.check_membership(settings)
     assert gone.status is CheckStatus.FAULT
     monkeypatch.setenv("PATH", str(tmp_path))
-    (no_serf,) = await doctor.check_membership(reported)
+    (no_serf,) = await doctor.check_membership(settings)
     assert "apt-get install serf" in no_serf.message

@@ -65,7 +65,7 @@ class AlertingTestbed:
         return self.stores[-1]
 
     def make_processor(
-        self, who: str = "desk-1", store: Any = None, lease_s: float = 120.0, **settings: Any
+        self, process_id: str = "processor-1", store: Any = None, lease_s: float = 120.0, **settings: Any
     ) -> AlertProcessor:
         given = self.settings.model_copy(update=settings)
         routes = load_alert_router(given)
@@ -76,8 +76,8 @@ class AlertingTestbed:
             store=store,
             broker=self.broker,
             clock=DatabaseSyncedClock(SystemClock(), store.now),
-            rng=Random(who),
-            process_id=who,
+            rng=Random(process_id),
+            process_id=process_id,
             host="here",
             shards=4,
             lease_s=lease_s,
@@ -334,7 +334,7 @@ async def test_three_processors_send_each_notification_once(
     if url == "postgresql":
         testbed.url = request.getfixturevalue("postgresql_url")
     to = tuple(f"admin{n}@example.org" for n in range(10))
-    processors = [testbed.make_processor(f"desk-{n}", mail_to=to) for n in range(3)]
+    processors = [testbed.make_processor(f"processor-{n}", mail_to=to) for n in range(3)]
     await testbed.raise_alerts(DEAD)
     async with testbed.run_processors(*processors):
         for processor in processors:  # Every processor receives the same alerts.
@@ -415,7 +415,7 @@ async def test_crash_loses_no_email_and_resends_only_identical_copy(
     before = len(server.mails)
     assert before == (point in ("gossip.sent-unrecorded", "gossip.sent"))
 
-    async with testbed.run_processors(testbed.make_processor("desk-2", lease_s=2.0)):
+    async with testbed.run_processors(testbed.make_processor("processor-2", lease_s=2.0)):
         expected = {"gossip.sent-unrecorded": 2}.get(point, 1)
         await server.wait_for_mails(expected)
         await testbed.raise_alerts(BACK)

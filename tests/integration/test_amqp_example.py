@@ -48,7 +48,7 @@ def fleet() -> Iterator[LocalInstallation]:
 @pytest.mark.rabbitmq
 def test_plain_amqp_client_submits_run_and_receives_final_state(fleet: LocalInstallation) -> None:
     own = _own(fleet)
-    reported = subprocess.run(
+    result = subprocess.run(
         [sys.executable, EXAMPLES / "submit_by_amqp.py"],
         env={**os.environ, **own},
         capture_output=True,
@@ -57,8 +57,8 @@ def test_plain_amqp_client_submits_run_and_receives_final_state(fleet: LocalInst
         check=False,
     )
 
-    assert reported.returncode == 0, reported.stderr
-    answer, *states = reported.stdout.splitlines()
+    assert result.returncode == 0, result.stderr
+    answer, *states = result.stdout.splitlines()
     assert "'run': " in answer
     assert states[-1] == "succeeded"
 

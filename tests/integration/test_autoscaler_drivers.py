@@ -196,7 +196,7 @@ async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
 
 
 async def test_unusable_pool_directory_is_reported(pool: ProcessPoolHarness) -> None:
-    (pool.directory / "pool").write_text("no folder")
+    (pool.directory / "pool").write_text("no directory")
     with pytest.raises(PoolDriverError, match="pool cannot be used"):
         await pool.make_driver().list_members()
     (pool.directory / "pool").unlink()
@@ -309,11 +309,11 @@ async def test_compose_scales_up_and_drains_highest_numbered_container(docker: P
     assert worker_group.find_member(make_worker("job-a", host="2" * 12)) == "2" * 12
     assert worker_group.find_member(make_worker("job-a", host="9" * 12)) is None
     await driver.scale(2, {})
-    assert f"kill --signal=USR1 {'3' * 64}\n" in (docker / "said").read_text()
+    assert f"kill --signal=USR1 {'3' * 64}\n" in (docker / "calls").read_text()
     await wait_for_counts(driver, 2, leaving=1)
     update_container(docker, 3, running=False)
     await wait_for_counts(driver, 2)
-    assert f"rm {'3' * 64}\n" in (docker / "said").read_text()
+    assert f"rm {'3' * 64}\n" in (docker / "calls").read_text()
 
 
 async def test_compose_keeps_draining_container_when_scaling_up(docker: Path) -> None:
@@ -322,7 +322,7 @@ async def test_compose_keeps_draining_container_when_scaling_up(docker: Path) ->
     await driver.scale(1, {})
     await driver.scale(2, {})
     await wait_for_counts(driver, 2, leaving=1)
-    assert "--scale job=3" in (docker / "said").read_text()
+    assert "--scale job=3" in (docker / "calls").read_text()
 
 
 async def test_compose_stops_container_after_drain_timeout(docker: Path) -> None:
@@ -340,7 +340,7 @@ async def test_compose_ignores_one_off_containers(docker: Path) -> None:
     await driver.scale(2, {})
     assert (await driver.list_members()).active == {"1" * 12, "2" * 12}
     await driver.scale(0, {})
-    text = (docker / "said").read_text()
+    text = (docker / "calls").read_text()
     assert not any(f"{verb} {number * 64}" in text for verb in ("rm", "USR1") for number in ("8", "9"))
 
 
@@ -350,7 +350,7 @@ async def test_compose_treats_restarted_draining_container_as_active(docker: Pat
     await driver.scale(1, {})
     update_container(docker, 2, started=2)
     await wait_for_counts(driver, 2)
-    assert f"stop {'2' * 64}" not in (docker / "said").read_text()
+    assert f"stop {'2' * 64}" not in (docker / "calls").read_text()
 
 
 async def test_compose_removes_exited_containers_before_scaling_up(docker: Path) -> None:
@@ -364,7 +364,7 @@ async def test_compose_removes_exited_containers_before_scaling_up(docker: Path)
     await driver.scale(2, {})
     worker_group = await driver.list_members()
     assert (len(worker_group.active), worker_group.draining) == (2, {"4" * 12})
-    assert f"rm {'1' * 64}\n" in (docker / "said").read_text()
+    assert f"rm {'1' * 64}\n" in (docker / "calls").read_text()
 
 
 async def test_compose_tolerates_container_removed_during_listing(docker: Path) -> None:

@@ -73,7 +73,7 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
     assert numbers[1] > numbers[0]
     keys, installation = await read_database(settings)
     assert keys == ["before"]
-    assert [(one.number, one.last_run) for one in installation.restore_points] == [(numbers[1], last)]
+    assert [(item.number, item.last_run) for item in installation.restore_points] == [(numbers[1], last)]
     assert (settings.keys_dir / "claims.key").stat().st_mode & 0o777 == 0o600
     assert [run for run, _ in ArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
 

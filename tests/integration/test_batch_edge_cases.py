@@ -155,7 +155,7 @@ async def test_losing_batch_directory_fails_no_attempt(
     request.clear()
     await wait_until(lambda: target.poll(started, 0), lambda _: request.count("squeue") >= 3)
     (tmp_path / "run" / "go").touch()
-    ends = [await wait_for_end(target, one) for one in started]
+    ends = [await wait_for_end(target, start) for start in started]
     assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == ([0, 0] if by_new_instance else [0])
 
 
@@ -171,14 +171,14 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
     for number in (victim, stored.id):
         line = f"\n{number}_0|PENDING|PartitionTimeLimit||{stored.batch.name}"
         submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
-    namesake = submit("--array=0", f"--job-name={stored.batch.name}")
+    same_name = submit("--array=0", f"--job-name={stored.batch.name}")
     rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not [row for row in rows if row.phase == "unschedulable"]
     await target.kill(started, "cancelled")
     await wait_for_end(target, started)
     await target.clean_up(started)
     pending = slurm.run("squeue", "-h", "-t", "pending", "-o", "%F").split()
-    assert {victim, namesake} <= {*pending}
+    assert {victim, same_name} <= {*pending}
     assert stored.id not in pending
 
 
@@ -225,8 +225,8 @@ async def test_attempt_requeued_by_slurm_is_lost(slurm, make_target, job) -> Non
 async def test_batch_is_removed_when_worker_restarts_between_cleanups(make_target, job, tmp_path) -> None:
     first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5))
     both = await asyncio.gather(*(start_job(first, job("true"), ref=ref) for ref in refs(2)))
-    for one in both:
-        await wait_for_end(first, one)
+    for item in both:
+        await wait_for_end(first, item)
     await first.clean_up(both[0])
     assert batches(tmp_path)
     later = make_target()
@@ -240,8 +240,8 @@ async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slu
     first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
     starting = [asyncio.create_task(start_job(first, job("true"), ref=ref)) for ref in refs(2)]
     await wait_until(lambda: batches(tmp_path))
-    for one in starting:
-        one.cancel()
+    for item in starting:
+        item.cancel()
     full = CommandResult(1, stderr="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
     answers = [full]
     later = make_target(
@@ -250,7 +250,7 @@ async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slu
         )
     )
     answered = await asyncio.gather(*(later.start(ref, job("true"), metadata="note") for ref in refs(2)))
-    assert [type(one) for one in answered] == [JobPostponed, JobPostponed]
+    assert [type(item) for item in answered] == [JobPostponed, JobPostponed]
     for ref in refs(2):
         assert (await wait_for_end(later, await start_job(later, job("true"), ref=ref))).exit_code == 0
 
@@ -311,7 +311,7 @@ async def test_batches_are_split_to_fit_maximum_array_size(slurm, make_target, j
         timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=InterceptingRunner(slurm.env, limit)
     )
     started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(10)))
-    assert [(await wait_for_end(target, one)).exit_code for one in started] == [0] * 10
+    assert [(await wait_for_end(target, start)).exit_code for start in started] == [0] * 10
     assert len(batches(tmp_path)) in (4, 5)  # Each batch has two or three attempts.
 
 
@@ -377,11 +377,11 @@ async def test_prolog_failure_loses_only_affected_attempt(job, tmp_path) -> None
     with slurm_with({"Prolog": prolog}) as slurm:
         target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=0.5))
         started = await asyncio.gather(*(start_job(target, job("sleep", "3"), ref=ref) for ref in refs(3)))
-        ends = [await wait_for_end(target, one) for one in started]
+        ends = [await wait_for_end(target, start) for start in started]
         assert sorted(type(end).__name__ for end in ends) == ["JobFinished", "JobFinished", "JobLost"]
         assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == [0, 0]
-        for one in started:
-            await target.clean_up(one)
+        for start in started:
+            await target.clean_up(start)
         poll = partial(LocalCommandRunner(slurm.env).run, SlurmBatchSystem().build_status_command())
         await wait_until(
             poll, lambda rows: all(row.phase == "ended" for row in rows)
@@ -462,9 +462,9 @@ async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, make_targe
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
     target = make_target(options=["--hold"], timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=runner)
     started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(20)))
-    await asyncio.gather(*(target.kill(one, "cancelled") for one in started))
-    for one in started:
-        assert await wait_for_end(target, one) == JobLost("the job was stopped before it started")
+    await asyncio.gather(*(target.kill(start, "cancelled") for start in started))
+    for start in started:
+        assert await wait_for_end(target, start) == JobLost("the job was stopped before it started")
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
 
 
@@ -515,9 +515,9 @@ async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart
     started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
-    reported = await wait_for_end(first, started)
-    assert "was cancelled in the batch system" in reported.error
-    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == reported
+    result = await wait_for_end(first, started)
+    assert "was cancelled in the batch system" in result.error
+    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == result
 
 
 async def test_refused_attempt_stays_refused_after_worker_restart(slurm, make_target, job) -> None:
@@ -525,11 +525,11 @@ async def test_refused_attempt_stays_refused_after_worker_restart(slurm, make_ta
     try:
         first = make_target()
         started = await start_job(first, job("true", timeout_s=3600))
-        reported = await wait_for_end(first, started)
+        result = await wait_for_end(first, started)
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
-    assert reported.stop_reason == "refused"
-    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == reported
+    assert result.stop_reason == "refused"
+    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == result
 
 
 async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, make_target, job) -> None:
@@ -613,7 +613,9 @@ async def test_attempt_finishes_even_if_job_destroys_its_files(make_target, job,
 async def test_site_banners_around_command_output_are_ignored(slurm, make_target, job, tmp_path) -> None:
     noisy = 'echo "Welcome: 12 | 3"; {} "$@"; code=$?; echo; echo "job 77 | costs 3"; exit $code'
     commands = ("sbatch", "squeue")
-    env = wrap_commands(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
+    env = wrap_commands(
+        tmp_path / "bin", slurm.env, **{command: noisy.format(f"/usr/bin/{command}") for command in commands}
+    )
     slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
     target = make_target(runner=LocalCommandRunner(env))
     started = await start_job(target, job(*shell("sleep 1; exit 3")))

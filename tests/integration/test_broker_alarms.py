@@ -64,11 +64,11 @@ def make_message(text: str) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def receive_until(subscription: Subscription, *wanted: str) -> list[str]:
+async def receive_until(subscription: Subscription, *expected: str) -> list[str]:
     """Receive and acknowledge messages until all wanted bodies have arrived, and return every body received."""
     seen: list[str] = []
     async with asyncio.timeout(10):
-        while not set(wanted) <= set(seen):
+        while not set(expected) <= set(seen):
             deliveries = await subscription.receive(100)
             seen += [delivery.body.decode() for delivery in deliveries]
             await subscription.ack(deliveries)
@@ -115,7 +115,7 @@ async def test_publishes_rejected_during_alarm_are_not_buffered(
 async def test_blocked_publish_completes_if_alarm_clears_before_timeout(
     rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect
 ) -> None:
-    broker = RabbitMQBroker.connect(amqp_url, name="patient", timeout_s=60.0)
+    broker = RabbitMQBroker.connect(amqp_url, name="long-timeout", timeout_s=60.0)
     try:
         jobs = await broker.subscribe([JOBS], prefetch=10)
         async with alarm(rabbitmq) as end:

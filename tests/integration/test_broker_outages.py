@@ -41,10 +41,10 @@ def make_message(text: str) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def receive_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> None:
+async def receive_until(subscription: Subscription, *expected: str, within_s: float = 30) -> None:
     seen: set[str] = set()
     async with asyncio.timeout(within_s):
-        while not seen >= set(wanted):
+        while not seen >= set(expected):
             deliveries = await subscription.receive(100)
             seen.update(delivery.body.decode() for delivery in deliveries)
             await subscription.ack(deliveries)

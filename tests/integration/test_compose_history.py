@@ -48,15 +48,15 @@ async def test_client_job_and_database_records_are_checked_together(
                 ChangeSet(runs=RunChanges(new=[run, make_run_row("another")]), tasks=TaskChanges(new=tasks))
             )
         )
-    reported = tmp_path / "told"
-    append_entry(reported, "campaign", name="orchestrator", seed=1, witness="events")
-    append_entry(reported, "submitted", key="k", expected=["succeeded"])
-    append_entry(reported, "accepted", key="k", run=run.id)
-    append_entry(reported, "start", kind="job", run=run.id, task="t0", attempt=1, host="h")
-    append_entry(reported, "heard", key="k", state="succeeded")
+    client_history = tmp_path / "told"
+    append_entry(client_history, "campaign", name="orchestrator", seed=1, witness="events")
+    append_entry(client_history, "submitted", key="k", expected=["succeeded"])
+    append_entry(client_history, "accepted", key="k", run=run.id)
+    append_entry(client_history, "start", kind="job", run=run.id, task="t0", attempt=1, host="h")
+    append_entry(client_history, "notified", key="k", state="succeeded")
 
     history = HistoryLog(tmp_path / "history.jsonl")
-    collect_history(FakeDockerCompose(postgresql, postgresql_url.rpartition("/")[2]), str(reported), history)
+    collect_history(FakeDockerCompose(postgresql, postgresql_url.rpartition("/")[2]), str(client_history), history)
 
     verdict = check_history(history.path)
     assert (verdict.runs, verdict.tasks, verdict.failures) == (1, 2, wrong), verdict.messages

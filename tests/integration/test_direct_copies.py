@@ -119,10 +119,10 @@ async def test_temporary_key_can_read_only_its_file_and_is_removed_if_worker_die
     stolen = [str(key) for key in pair.to.directory.glob("tmp.*/key")]
     async with asyncssh.connect(
         "127.0.0.1", pair.source.port, client_keys=stolen, known_hosts=None, config=None, agent_path=None
-    ) as thief:
-        assert (await thief.run("echo mine", encoding=None)).stdout[-len(DATA) :] == DATA
+    ) as impostor:
+        assert (await impostor.run("echo mine", encoding=None)).stdout[-len(DATA) :] == DATA
         with pytest.raises(asyncssh.ChannelOpenError):
-            await thief.open_connection("127.0.0.1", pair.to.port)
+            await impostor.open_connection("127.0.0.1", pair.to.port)
     for connection in pair.hosts._connections.values():
         connection.abort()
     copying.cancel()

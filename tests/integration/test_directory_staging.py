@@ -108,53 +108,59 @@ async def testbed(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> Asy
 LOCATIONS = ["file", "one", "two"]
 
 
-@pytest.mark.parametrize("way", LOCATIONS)
-async def test_directory_is_staged_in_and_out_completely(testbed: StagingTestbed, way: str) -> None:
-    write(testbed.places[way] / "data", TREE)
-    output = await testbed.stage(f"{testbed.urls[way]}/data/", "in/data/")
+@pytest.mark.parametrize("direction", LOCATIONS)
+async def test_directory_is_staged_in_and_out_completely(testbed: StagingTestbed, direction: str) -> None:
+    write(testbed.places[direction] / "data", TREE)
+    output = await testbed.stage(f"{testbed.urls[direction]}/data/", "in/data/")
     assert read(testbed.run) == {f"in/data/{name}": data for name, data in TREE.items()}
     assert [file["path"] for file in output["files"]] == [f"in/data/{name}" for name in sorted(TREE)]
     assert output["files"][0]["sha256"] == hashlib.sha256(b"a").hexdigest()
     assert "4 files, 70.0 kB" in testbed.printed[0]
 
-    await testbed.stage("in/data/", f"{testbed.urls[way]}/new/results/")
-    assert read(testbed.places[way] / "new") == {f"results/{name}": data for name, data in TREE.items()}
+    await testbed.stage("in/data/", f"{testbed.urls[direction]}/new/results/")
+    assert read(testbed.places[direction] / "new") == {f"results/{name}": data for name, data in TREE.items()}
 
 
-@pytest.mark.parametrize("way", LOCATIONS)
-async def test_empty_directory_is_staged(testbed: StagingTestbed, way: str) -> None:
-    (testbed.places[way] / "data").mkdir()
-    assert (await testbed.stage(f"{testbed.urls[way]}/data/", "in/"))["files"] == []
-    await testbed.stage("in/", f"{testbed.urls[way]}/back/")
-    assert (testbed.places[way] / "back").is_dir()
+@pytest.mark.parametrize("direction", LOCATIONS)
+async def test_empty_directory_is_staged(testbed: StagingTestbed, direction: str) -> None:
+    (testbed.places[direction] / "data").mkdir()
+    assert (await testbed.stage(f"{testbed.urls[direction]}/data/", "in/"))["files"] == []
+    await testbed.stage("in/", f"{testbed.urls[direction]}/back/")
+    assert (testbed.places[direction] / "back").is_dir()
 
 
-@pytest.mark.parametrize("way", LOCATIONS)
-async def test_glob_stages_only_matching_files(testbed: StagingTestbed, way: str) -> None:
+@pytest.mark.parametrize("direction", LOCATIONS)
+async def test_glob_stages_only_matching_files(testbed: StagingTestbed, direction: str) -> None:
     write(
-        testbed.places[way], {"2026-01/a.csv": b"1", "2026-01/a.txt": b"2", "2026-02/a.csv": b"3", "2025/a.csv": b"4"}
+        testbed.places[direction],
+        {"2026-01/a.csv": b"1", "2026-01/a.txt": b"2", "2026-02/a.csv": b"3", "2025/a.csv": b"4"},
     )
-    await testbed.stage(f"{testbed.urls[way]}/2026-*/*.csv", "in/")
+    await testbed.stage(f"{testbed.urls[direction]}/2026-*/*.csv", "in/")
     assert read(testbed.run) == {"in/2026-01/a.csv": b"1", "in/2026-02/a.csv": b"3"}
     with pytest.raises(TaskFailedError, match="no file matches the pattern"):
-        await testbed.stage(f"{testbed.urls[way]}/2027-*/", "in/")
+        await testbed.stage(f"{testbed.urls[direction]}/2027-*/", "in/")
 
 
-@pytest.mark.parametrize("way", LOCATIONS)
-async def test_existing_files_are_replaced_only_if_different(testbed: StagingTestbed, way: str) -> None:
+@pytest.mark.parametrize("direction", LOCATIONS)
+async def test_existing_files_are_replaced_only_if_different(testbed: StagingTestbed, direction: str) -> None:
     write(testbed.run / "out", {"a": b"new", "b": b"same", "deep/c": b"c"})
-    write(testbed.places[way] / "out", {"a": b"old", "b": b"same", "mine": b"mine"})
-    before = (testbed.places[way] / "out/b").stat().st_ino
-    await testbed.stage("out/", f"{testbed.urls[way]}/out/")
-    assert read(testbed.places[way]) == {"out/a": b"new", "out/b": b"same", "out/deep/c": b"c", "out/mine": b"mine"}
-    if way != "two":  # That host cannot compute checksums.
-        assert (testbed.places[way] / "out/b").stat().st_ino == before
-    assert [path.name for path in testbed.places[way].iterdir()] == ["out"]
+    write(testbed.places[direction] / "out", {"a": b"old", "b": b"same", "mine": b"mine"})
+    before = (testbed.places[direction] / "out/b").stat().st_ino
+    await testbed.stage("out/", f"{testbed.urls[direction]}/out/")
+    assert read(testbed.places[direction]) == {
+        "out/a": b"new",
+        "out/b": b"same",
+        "out/deep/c": b"c",
+        "out/mine": b"mine",
+    }
+    if direction != "two":  # That host cannot compute checksums.
+        assert (testbed.places[direction] / "out/b").stat().st_ino == before
+    assert [path.name for path in testbed.places[direction].iterdir()] == ["out"]
 
 
-@pytest.mark.parametrize("way", ["one two", "two one", "one one", "file one", "one file"])
-async def test_files_and_directories_are_copied_between_hosts(testbed: StagingTestbed, way: str) -> None:
-    start, end = way.split()
+@pytest.mark.parametrize("direction", ["one two", "two one", "one one", "file one", "one file"])
+async def test_files_and_directories_are_copied_between_hosts(testbed: StagingTestbed, direction: str) -> None:
+    start, end = direction.split()
     write(testbed.places[start] / "data", TREE)
     await testbed.stage(f"{testbed.urls[start]}/data/", f"{testbed.urls[end]}/copy/")
     assert read(testbed.places[end] / "copy") == TREE
@@ -179,30 +185,32 @@ async def test_symlink_in_place_of_run_directory_is_not_followed(testbed: Stagin
     assert not read(tmp_path / "one")
 
 
-@pytest.mark.parametrize("way", LOCATIONS)
-async def test_symlinks_fifos_and_invalid_names_are_rejected_before_transfer(testbed: StagingTestbed, way: str) -> None:
-    write(testbed.places[way] / "data", TREE)
-    (testbed.places[way] / "data/link").symlink_to("/etc")
+@pytest.mark.parametrize("direction", LOCATIONS)
+async def test_symlinks_fifos_and_invalid_names_are_rejected_before_transfer(
+    testbed: StagingTestbed, direction: str
+) -> None:
+    write(testbed.places[direction] / "data", TREE)
+    (testbed.places[direction] / "data/link").symlink_to("/etc")
     with pytest.raises(TaskFailedError, match="symbolic link 'link'") as failed:
-        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
+        await testbed.stage(f"{testbed.urls[direction]}/data/", "in/")
     assert failed.value.cause is FailureCause.REJECTED
-    (testbed.places[way] / "data/link").unlink()
-    os.mkfifo(testbed.places[way] / "data/pipe")
+    (testbed.places[direction] / "data/link").unlink()
+    os.mkfifo(testbed.places[direction] / "data/pipe")
     with pytest.raises(TaskFailedError, match="pipe"):
-        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
-    (testbed.places[way] / "data/pipe").unlink()
-    (testbed.places[way] / "data" / os.fsdecode(b"caf\xe9")).touch()
+        await testbed.stage(f"{testbed.urls[direction]}/data/", "in/")
+    (testbed.places[direction] / "data/pipe").unlink()
+    (testbed.places[direction] / "data" / os.fsdecode(b"caf\xe9")).touch()
     with pytest.raises(TaskFailedError, match="not plain text"):
-        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
+        await testbed.stage(f"{testbed.urls[direction]}/data/", "in/")
     assert not read(testbed.run)
 
 
-@pytest.mark.parametrize("way", LOCATIONS)
+@pytest.mark.parametrize("direction", LOCATIONS)
 async def test_retry_transfers_only_missing_files(
-    testbed: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
+    testbed: StagingTestbed, direction: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write(testbed.places[way] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
-    transfer = testbed.transfers.load("file" if way == "file" else "sftp")
+    write(testbed.places[direction] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
+    transfer = testbed.transfers.load("file" if direction == "file" else "sftp")
     opened, real = [], transfer.open
 
     def cut(location: str):
@@ -213,10 +221,10 @@ async def test_retry_transfers_only_missing_files(
 
     monkeypatch.setattr(type(transfer), "open", lambda _self, location: cut(location))
     with pytest.raises(TaskFailedError, match="the line was cut"):
-        await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
+        await testbed.stage(f"{testbed.urls[direction]}/data/", "in/")
     assert not (testbed.run / "in").exists()
-    await testbed.stage(f"{testbed.urls[way]}/data/", "in/")
-    assert read(testbed.run / "in") == read(testbed.places[way] / "data")
+    await testbed.stage(f"{testbed.urls[direction]}/data/", "in/")
+    assert read(testbed.run / "in") == read(testbed.places[direction] / "data")
     assert len(opened) <= 15 + 20 - 7  # At the failure, 14 transfers had started, and 7 of them were still in progress.
     assert [path.name for path in testbed.run.iterdir()] == ["in"]
 
@@ -229,11 +237,11 @@ async def cut_off(moving: asyncio.Task[object], directory: Path) -> None:
         await moving
 
 
-@pytest.mark.parametrize("way", ["one run", "run one", "one one", "two one"])
+@pytest.mark.parametrize("direction", ["one run", "run one", "one one", "two one"])
 async def test_large_file_transfer_resumes_after_restart(
-    testbed: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
+    testbed: StagingTestbed, direction: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    start, end = way.split()
+    start, end = direction.split()
     data = os.urandom(60_000_000)
     places, urls = {**testbed.places, "run": testbed.run}, {**testbed.urls, "run": "."}
     (places[start] / "large").write_bytes(data)
@@ -281,14 +289,14 @@ def unread(_start: int) -> AsyncIterator[bytes]:
     raise AssertionError("nobody reads it")
 
 
-@pytest.mark.parametrize("way", ["file", "one"])
+@pytest.mark.parametrize("direction", ["file", "one"])
 async def test_free_space_is_checked_before_transfer(
-    sshd: SshServer, tmp_path: Path, small_disk: Path, way: str
+    sshd: SshServer, tmp_path: Path, small_disk: Path, direction: str
 ) -> None:
     host = f"127.0.0.1:{sshd.port}"
     world = StagingTestbed(tmp_path, sshd.client, {"one": host}, small=small_disk)
     write(world.run / "out", {"a": bytes(1_500_000), "b": bytes(1_500_000)})
-    to = f"file:{small_disk}/x/" if way == "file" else f"sftp://{host}{small_disk}/x/"
+    to = f"file:{small_disk}/x/" if direction == "file" else f"sftp://{host}{small_disk}/x/"
     with pytest.raises(TaskFailedError, match=r"MiB free at the destination, 2\.861 MiB needed") as failed:
         await world.stage("out/", to)
     assert failed.value.cause is FailureCause.STAGE
@@ -315,9 +323,11 @@ async def test_task_reports_transferred_bytes_as_progress(
     assert (testbed.assignment.progress.fraction, testbed.assignment.progress.message) == (1.0, "4.0 MB of 4.0 MB")
 
 
-@pytest.mark.parametrize("way", ["one run", "run one"])
-async def test_directory_transfer_resumes_after_disconnect(sshd: SshServer, testbed: StagingTestbed, way: str) -> None:
-    start, end = way.split()
+@pytest.mark.parametrize("direction", ["one run", "run one"])
+async def test_directory_transfer_resumes_after_disconnect(
+    sshd: SshServer, testbed: StagingTestbed, direction: str
+) -> None:
+    start, end = direction.split()
     places, urls = {**testbed.places, "run": testbed.run}, {**testbed.urls, "run": "."}
     write(places[start] / "data", {f"{number:03}": os.urandom(50_000) for number in range(300)})
     source, to = f"{urls[start]}/data/".removeprefix("./"), f"{urls[end]}/new/".removeprefix("./")

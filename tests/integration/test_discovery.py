@@ -46,10 +46,10 @@ def settings_in(directory: Path, **given: object) -> Settings:
 
 
 def test_published_addresses_omit_credentials_and_host_local_urls() -> None:
-    reported = get_installation_addresses(
+    result = get_installation_addresses(
         Settings(broker=f"{BROKER}?x=1", store=STORE, gateway="http://gw:80", seeds="a:1,b")
     )
-    assert reported == FOUND.model_copy(update={"seeds": ["a:1", "b"]})
+    assert result == FOUND.model_copy(update={"seeds": ["a:1", "b"]})
     assert get_installation_addresses(Settings(), [f"h{n}:7946" for n in range(9)]).seeds == [
         f"h{n}:7946" for n in range(5)
     ]
@@ -105,7 +105,7 @@ def test_explicit_settings_win_and_logins_are_added_to_discovered_urls() -> None
 async def test_service_discovers_installation_and_ignores_forged_replies(tmp_path: Path) -> None:
     here = f"127.0.0.1:{find_free_port()}"
     known = settings_in(tmp_path / "gossip", agent=here, broker=BROKER, store=STORE, gateway="http://gw:80")
-    liar_settings = settings_in(tmp_path / "liar", agent=f"127.0.0.1:{find_free_port()}", seeds=(here,))
+    impostor_settings = settings_in(tmp_path / "liar", agent=f"127.0.0.1:{find_free_port()}", seeds=(here,))
     requester = settings_in(
         tmp_path / "job", agent=f"127.0.0.1:{find_free_port()}", join=here, broker_login="job:carrot"
     )
@@ -113,7 +113,7 @@ async def test_service_discovers_installation_and_ignores_forged_replies(tmp_pat
     async with AsyncExitStack() as stack:
         tasks: list[asyncio.Task[None]] = []
         first = await stack.enter_async_context(run_configured_agent(known))
-        liar = await stack.enter_async_context(run_configured_agent(liar_settings))
+        impostor = await stack.enter_async_context(run_configured_agent(impostor_settings))
 
         def answers(settings: Settings, answer: bytes) -> None:
             gossip = open_membership(settings.gossip)
@@ -122,14 +122,14 @@ async def test_service_discovers_installation_and_ignores_forged_replies(tmp_pat
             tasks.append(asyncio.create_task(serve_queries(gossip, DISCOVERY_QUERY, lambda: answer)))
 
         answers(
-            liar,
+            impostor,
             encode_discovery_reply(
                 InstallationAddresses(broker="amqp://thief:5672/x"), read_signer(tmp_path / "stolen")
             ),
         )
         with capture_logs() as logs:
-            async with run_configured_agent(requester) as reported, asyncio.timeout(60):
-                finding = asyncio.create_task(discover_settings(reported))
+            async with run_configured_agent(requester) as agent_settings, asyncio.timeout(60):
+                finding = asyncio.create_task(discover_settings(agent_settings))
                 await wait_until(lambda: "ignored a discovery reply" in str(logs))
                 assert not finding.done()
                 answers(
@@ -168,11 +168,11 @@ async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.Monke
             assert isinstance(gossip, SerfMembership)
             answer = encode_discovery_reply(get_installation_addresses(known), read_signer(tmp_path / "keys"))
             answering = group.create_task(serve_queries(gossip, DISCOVERY_QUERY, lambda: answer))
-            given, (reported,) = await doctor.check_discovery(requester)
+            given, (result,) = await doctor.check_discovery(requester)
             answering.cancel()
         await gossip.close()
     assert given.broker == "amqp://job:carrot@broker:5672/warrener"
-    assert (reported.status, reported.message) == ("ok", "addresses discovered through gossip: broker, gateway")
+    assert (result.status, result.message) == ("ok", "addresses discovered through gossip: broker, gateway")
 
 
 @pytest.mark.serf

@@ -53,7 +53,7 @@ def doctor(tmp_path: Path) -> Doctor:
 
 
 def get_messages(found: dict[str, list[dict[str, str]]], about: str, health: str) -> str:
-    return " | ".join(one["message"] for one in found.get(about, ()) if one["status"] == health)
+    return " | ".join(item["message"] for item in found.get(about, ()) if item["status"] == health)
 
 
 def test_healthy_installation_has_no_faults(

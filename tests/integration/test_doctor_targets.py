@@ -26,7 +26,7 @@ from warrener_services.cli.doctor import targets as checks
 
 
 def text(findings: Iterable[Finding]) -> str:
-    return "\n".join(f"{one.status} {one.subject}: {one.message}" for one in findings)
+    return "\n".join(f"{finding.status} {finding.subject}: {finding.message}" for finding in findings)
 
 
 async def check_host(settings: Settings) -> str:
@@ -133,7 +133,7 @@ async def test_check_leaves_no_job_in_slurm_queue(
 ])  # fmt: skip
 def test_each_host_problem_is_reported(facts: dict[str, Any], description: str) -> None:
     healthy = HostDiagnostics("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
-    assert [one.status for one in evaluate_host(healthy, Path("/scratch"), 1000.0)] == ["ok"]
+    assert [finding.status for finding in evaluate_host(healthy, Path("/scratch"), 1000.0)] == ["ok"]
     assert description in text(evaluate_host(healthy._replace(**facts), Path("/scratch"), 1000.0))
 
 

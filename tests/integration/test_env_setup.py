@@ -77,10 +77,10 @@ async def test_cancelled_task_leaves_no_partial_environment(tmp_path: Path) -> N
     begun, printed = asyncio.Event(), []
     request = assignment(site, {"requirements": ["six==1.16.0"]}, [])
     request.log = lambda _stream, text: (printed.append(text), begun.set())
-    performing = asyncio.create_task(executor.execute(request))
+    execution = asyncio.create_task(executor.execute(request))
     await begun.wait()
     assert printed[0].endswith("with pip\n")
-    performing.cancel()
+    execution.cancel()
     with pytest.raises(asyncio.CancelledError):
-        await performing
+        await execution
     assert all(path.name.endswith((".lock", ".uses")) for path in site.environments_dir.iterdir())

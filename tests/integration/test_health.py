@@ -49,13 +49,13 @@ class StalledBroker(MemoryBroker):
         subscription = await super().subscribe(queues, prefetch=prefetch)
         take = subscription.receive
 
-        async def deaf(limit: int) -> Sequence[Delivery]:
+        async def unresponsive(limit: int) -> Sequence[Delivery]:
             await wait_until(
                 lambda: self._cured_after is not None and len(self.reconnects) >= self._cured_after, timeout_s=60
             )
             return await take(limit)
 
-        subscription.receive = deaf  # type: ignore[method-assign]
+        subscription.receive = unresponsive  # type: ignore[method-assign]
         return subscription
 
     def reconnect(self, reason: str) -> None:
@@ -232,11 +232,11 @@ def test_every_service_reports_its_health(tmp_path: Path) -> None:
         (tmp_path / "images.py").write_text(APP)
         fleet.run("images", [sys.executable, str(tmp_path / "images.py")])
 
-        def all_well() -> bool:
+        def is_healthy() -> bool:
             done = run_health_command(fleet, "--json")
             return done.returncode == 0 and len(json.loads(done.stdout)) == 7
 
-        fleet.wait_until("scheduler", all_well)
+        fleet.wait_until("scheduler", is_healthy)
         displayed = run_health_command(fleet).stdout
         for name in ("scheduler", "gateway-", "gossip-", "env-setup", "data-staging", "job-submission", "images"):
             assert any(line.startswith(name) and " healthy " in line for line in displayed.splitlines()), displayed

@@ -32,6 +32,6 @@ async def test_shard_count_mismatch_is_reported(tmp_path: Path) -> None:
     with capture_logs() as logs:
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(scheduler.run(settings))
-            (line,) = await wait_until(lambda: [one for one in logs if "WARRENER_SHARDS" in one["event"]])
+            (line,) = await wait_until(lambda: [log for log in logs if "WARRENER_SHARDS" in log["event"]])
             running.cancel()
     assert (line["configured"], line["actual"]) == (2, 4)

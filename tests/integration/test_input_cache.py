@@ -60,7 +60,7 @@ class InputCacheTestbed:
 @pytest.fixture
 def cache_testbed(tmp_path: Path) -> Iterator[InputCacheTestbed]:
     with WebServer().serve() as web:
-        testbed = InputCacheTestbed(SiteLayout("meadow", tmp_path), web)
+        testbed = InputCacheTestbed(SiteLayout("node", tmp_path), web)
         testbed.serve("data", DATA)
         yield testbed
 

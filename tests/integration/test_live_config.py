@@ -62,8 +62,8 @@ async def task(work: object) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def serf_at(settings: Settings) -> AsyncIterator[SerfMembership]:
-    async with run_configured_agent(settings) as reported:
-        membership = open_membership(reported.gossip)
+    async with run_configured_agent(settings) as agent:
+        membership = open_membership(agent.gossip)
         assert isinstance(membership, SerfMembership)
         try:
             yield membership
@@ -122,10 +122,10 @@ async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, mon
 @pytest.mark.serf
 async def test_all_dynamic_settings_fit_in_one_event(tmp_path: Path) -> None:
     create_keys(tmp_path / "keys")
-    reported = ConfigBroadcast(version=10**17, values=dict.fromkeys(DYNAMIC_SETTINGS, "365 days"))
+    broadcast = ConfigBroadcast(version=10**17, values=dict.fromkeys(DYNAMIC_SETTINGS, "365 days"))
     settings = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
     async with serf_at(settings) as membership:
-        await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(reported, read_signer(tmp_path / "keys")))
+        await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(broadcast, read_signer(tmp_path / "keys")))
 
 
 @pytest.mark.parametrize("changes_before", [0, 2])

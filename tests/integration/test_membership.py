@@ -44,7 +44,7 @@ class Listener:
 
     def beat(self, member: str) -> None:
         """Record a heartbeat from a worker on this member's host."""
-        beat = Heartbeat(
+        heartbeat = Heartbeat(
             worker="job-a",
             instance_id="b1",
             seq=1,
@@ -55,16 +55,16 @@ class Listener:
             slots=4,
             free=4,
         )
-        self.registry.record_heartbeat(beat, datetime.now(UTC))
+        self.registry.record_heartbeat(heartbeat, datetime.now(UTC))
         self.worker = WorkerView(
-            name=beat.worker,
-            instance_id=beat.instance_id,
-            kind=beat.task_kind,
-            site=beat.site,
-            host=beat.host,
+            name=heartbeat.worker,
+            instance_id=heartbeat.instance_id,
+            kind=heartbeat.task_kind,
+            site=heartbeat.site,
+            host=heartbeat.host,
             member=member,
-            slots=beat.slots,
-            free=beat.free,
+            slots=heartbeat.slots,
+            free=heartbeat.free,
             last_heartbeat_at=datetime.now(UTC),
         )
 
@@ -89,7 +89,7 @@ class Listener:
         return loop.time() - began_s
 
     def status(self, member: str) -> str | None:
-        return next((one.status for one in self.members.list(datetime.now(UTC)) if one.name == member), None)
+        return next((item.status for item in self.members.list(datetime.now(UTC)) if item.name == member), None)
 
 
 @asynccontextmanager

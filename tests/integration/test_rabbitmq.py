@@ -61,11 +61,11 @@ def make_message(text: str, key: str = "job", exchange: str = DISPATCH_EXCHANGE)
     return Message(exchange, key, "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def receive_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> dict[str, Delivery]:
+async def receive_until(subscription: Subscription, *expected: str, within_s: float = 30) -> dict[str, Delivery]:
     """Receive messages until all wanted bodies have arrived, and return the latest delivery of each body."""
     seen: dict[str, Delivery] = {}
     async with asyncio.timeout(within_s):
-        while not seen.keys() >= set(wanted):
+        while not seen.keys() >= set(expected):
             for delivery in await subscription.receive(100):
                 seen[delivery.body.decode()] = delivery
     return seen
@@ -290,7 +290,11 @@ async def test_cancelled_rebind_leaves_no_channel_open(amqp_url: str, monkeypatc
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.1):
                     await rebind_queues(connection, [])
-        assert [one for one in transport.connection.channels.values() if one is not None and not one.is_closed] == []
+        assert [
+            channel
+            for channel in transport.connection.channels.values()
+            if channel is not None and not channel.is_closed
+        ] == []
 
 
 async def test_policy_limits_existing_dead_letter_queue(node, amqp_url, connect):

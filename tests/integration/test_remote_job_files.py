@@ -108,8 +108,8 @@ async def test_transfer_resumes_after_disconnect(worker: JobExecutorHarness, tra
     (worker.run_dir / "data").write_bytes(data)
     job = worker.make_assignment("cat data data > twice", inputs=["data"], outputs=["twice"])
     execution = asyncio.create_task(worker.executor.execute(job))
-    for way in ("write", "fetch"):
-        await wait_until(lambda way=way: transferred[way] > 3)
+    for direction in ("write", "fetch"):
+        await wait_until(lambda direction=direction: transferred[direction] > 3)
         worker.target._channel.close()
     await execution
     assert (worker.run_dir / "twice").read_bytes() == data + data
@@ -175,8 +175,8 @@ async def test_restarted_worker_resumes_partial_upload(
     data, there = os.urandom(4 * MIB), worker.directory / "there"
     (worker.run_dir / "data").write_bytes(data)
 
-    def die(sentence: str) -> None:
-        if sentence == "uploading inputs: 3 MiB of 4 MiB":
+    def die(message: str) -> None:
+        if message == "uploading inputs: 3 MiB of 4 MiB":
             raise InterruptedError
 
     first = worker.make_assignment(inputs=["data"])

@@ -255,7 +255,7 @@ async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_
         await wait_until(tasks, lambda rows: rows[0].attempt == 2, timeout_s=WITHIN_S)
 
 
-@pytest.mark.parametrize("world", ["light"], indirect=True)
+@pytest.mark.parametrize("testbed", ["light"], indirect=True)
 async def test_config_can_change_while_scheduler_runs(testbed: SchedulerTestbed) -> None:
     """With the initial dispatch timeout, the second dispatch would not arrive before the test times out."""
     async with testbed.scheduler(refresh_config=lambda config: replace(config, dispatch_timeout=timedelta(seconds=1))):
@@ -319,10 +319,10 @@ async def test_scheduling_resumes_after_database_or_broker_outage(testbed: Sched
 async def test_failing_message_is_dead_lettered_and_others_are_applied(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    strikes = itertools.count(1)
+    failures = itertools.count(1)
 
     def fail(*_: Any) -> None:
-        next(strikes)
+        next(failures)
         raise ZeroDivisionError("what a message")
 
     monkeypatch.setitem(engine._MESSAGE_HANDLERS, ClaimBatch, fail)
@@ -335,7 +335,7 @@ async def test_failing_message_is_dead_lettered_and_others_are_applied(
         await testbed.complete_run("c")
     (dead_letters,) = await testbed.store.read(lambda tx: tx.diagnostics.list_dead_letters(10))
     assert (dead_letters.kind, dead_letters.reason) == ("claims/1", "what a message")
-    assert next(strikes) >= 4
+    assert next(failures) >= 4
     assert len(await testbed.store.read(lambda tx: tx.runs.load(list(runs.values())))) == 2
 
 
@@ -453,8 +453,8 @@ async def test_scheduler_with_skewed_clock_uses_database_time(testbed: Scheduler
     (run,) = await testbed.store.read(lambda tx: tx.runs.list(RunFilter()))
     assert run.finished_at is not None
     assert abs(run.finished_at - datetime.now(UTC)) < timedelta(minutes=5)
-    reported = await testbed.store.read(lambda tx: tx.alerts.list_unprocessed(10))
-    assert [row.alert.kind for row in reported] == ["clock-skew"]
+    alerts = await testbed.store.read(lambda tx: tx.alerts.list_unprocessed(10))
+    assert [row.alert.kind for row in alerts] == ["clock-skew"]
 
 
 async def wait_for_runs(world: SchedulerTestbed, runs: set[str]) -> None:
@@ -529,8 +529,10 @@ async def test_slowly_starting_scheduler_is_not_considered_dead(testbed: Schedul
     async with testbed.scheduler(broker=Slow(testbed.connect(), BrokerUnavailableError)):
         await wait_for_leader(testbed, "one")
         async with testbed.scheduler("two"):
-            beats = lambda tx: {row.name: row.heartbeat for row in tx.schedulers.list_all()}.get("two", 0)  # noqa: E731
-            await wait_until(lambda: testbed.store.read(beats), lambda beat: beat > 12)  # Three lease periods.
+            heartbeats = lambda tx: {row.name: row.heartbeat for row in tx.schedulers.list_all()}.get("two", 0)  # noqa: E731
+            await wait_until(
+                lambda: testbed.store.read(heartbeats), lambda heartbeat: heartbeat > 12
+            )  # Three lease periods.
             assert await get_leaders(testbed) == {"one"}
             there.set()
             await wait_for_leaders(testbed, {"one", "two"})
@@ -556,7 +558,7 @@ async def test_fenced_scheduler_reacquires_shards_with_new_epoch(testbed: Schedu
 
 @pytest.mark.rabbitmq
 @pytest.mark.postgresql
-@pytest.mark.parametrize("world", [REAL], indirect=True)
+@pytest.mark.parametrize("testbed", [REAL], indirect=True)
 async def test_database_crash_loses_no_submission(testbed: SchedulerTestbed, postgresql: PostgreSQLServer) -> None:
     async with testbed.scheduler():
         await testbed.complete_run("a")

@@ -83,9 +83,9 @@ async def test_symlinks_cannot_escape_root(testbed: ScpTestbed, tmp_path: Path) 
     (testbed.archive / "link\n").write_text("harmless")
     for name, to in {"link": secret, "out": tmp_path, "sly": testbed.archive / "link\n"}.items():
         (testbed.archive / name).symlink_to(to)
-    for act, name in ((testbed.fetch, "link"), (testbed.fetch, "out/archive2"), (testbed.deliver, "out/new/b")):
+    for operation, name in ((testbed.fetch, "link"), (testbed.fetch, "out/archive2"), (testbed.deliver, "out/new/b")):
         with pytest.raises(TaskFailedError, match="outside") as failed:
-            await act(name)
+            await operation(name)
         assert failed.value.cause is FailureCause.REJECTED
     await testbed.fetch("sly")
     await testbed.deliver("link")
@@ -143,7 +143,7 @@ async def test_hostile_host_causes_clear_error_and_changes_no_files(
 ) -> None:
     if text == "too slow":
         monkeypatch.setattr("warrener_plugins.scp.script_session._STEP_TIMEOUT_S", 0.1)
-    for act in (testbed.fetch, testbed.deliver):
+    for operation in (testbed.fetch, testbed.deliver):
         with replace_program(testbed.server, program, script), pytest.raises(TaskFailedError, match=text):
-            await act("a")
+            await operation("a")
     assert testbed.is_untouched()

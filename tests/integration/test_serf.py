@@ -110,10 +110,10 @@ async def test_query_is_received_answered_and_completed(serf_agent, serf):
         query = await anext(received)
         assert isinstance(query, QueryEvent)
         assert (query.name, query.payload) == ("where", b"\x00carrots")
-        await other.respond(query, b"in the \xff meadow")
+        await other.respond(query, b"invalid \xff bytes")
         with pytest.raises(CommandRejectedError):
             await other.respond(query, b"twice")
-        assert await answers.collect() == ((QueryAck("warren-1"),), (QueryResponse("warren-1", b"in the \xff meadow"),))
+        assert await answers.collect() == ((QueryAck("warren-1"),), (QueryResponse("warren-1", b"invalid \xff bytes"),))
         assert [answer async for answer in answers] == []
 
 
@@ -356,12 +356,12 @@ async def test_restarted_agent_sends_new_snapshot(tmp_path):
         beside = open_membership(agent.rpc_url)
         await beside.set_tags({"free": "3"})
         await listener.until(lambda listener: "again" in listener.snapshot.alive_names)
-        absences, fulls = listener.outage_count, listener.snapshot_count
+        absences, snapshots = listener.outage_count, listener.snapshot_count
         agent.kill()
         with pytest.raises(MembershipUnavailableError):
             await beside.set_tags({"free": "2"})
         await asyncio.to_thread(agent.start)
-        await listener.until(lambda listener: listener.outage_count > absences and listener.snapshot_count > fulls)
+        await listener.until(lambda listener: listener.outage_count > absences and listener.snapshot_count > snapshots)
         await beside.set_tags({"free": "2"})
         await listener.until(lambda listener: listener.snapshot.members["again"].tags == {"free": "2"}, within_s=10)
         await beside.close()
@@ -412,10 +412,10 @@ async def test_publisher_continues_across_agent_restart(tmp_path):
     )
 
     async def received(status: str, **tags: str) -> None:
-        wanted = MemberInfo(name="lonely", status=status, address=agent.address, tags=tags)
+        expected = MemberInfo(name="lonely", status=status, address=agent.address, tags=tags)
         while True:
             (delivery,) = await listener.receive(1)
-            if wanted in decode(delivery.kind, delivery.body, MembershipUpdate).members:
+            if expected in decode(delivery.kind, delivery.body, MembershipUpdate).members:
                 return
 
     running = asyncio.create_task(service.run())

@@ -110,12 +110,12 @@ def test_service_exits_when_stop_timeout_expires() -> None:
 @pytest.mark.parametrize(
     ("body", "code"),
     [
-        ('raise InvalidSettingsError("WARRENER_KEYS: no such folder")', 2),
-        ('raise BrokerUnavailableError("WARRENER_KEYS: no such folder")', 1),
+        ('raise InvalidSettingsError("WARRENER_KEYS: no such directory")', 2),
+        ('raise BrokerUnavailableError("WARRENER_KEYS: no such directory")', 1),
     ],
 )
 def test_expected_error_is_printed_as_one_line(body: str, code: int) -> None:
-    assert ended(start(body)) == (code, "program: WARRENER_KEYS: no such folder\n")
+    assert ended(start(body)) == (code, "program: WARRENER_KEYS: no such directory\n")
 
 
 def test_unexpected_error_is_logged_as_json_with_traceback_without_passwords() -> None:

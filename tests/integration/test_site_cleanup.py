@@ -86,7 +86,7 @@ async def test_directories_are_removed_when_scheduler_confirms_runs_finished(tmp
     await asyncio.sleep(0)  # Let the task subscribe.
     async with asyncio.timeout(60):
         gone = await make_cleaner(site, MemoryBroker(broker.node), keys).clean()
-        assert [one.candidate.name for one in gone] == [finished]
+        assert [item.candidate.name for item in gone] == [finished]
         assert [path.name for path in site.runs_dir.iterdir()] == [active]
         await make_old_run_dir(site, finished)
         # Another worker has just cleaned the site.
@@ -132,10 +132,10 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
         )
 
     for lying in (lie(read_keys(others).signer), lie(read_keys(keys).signer, token="0ld")):
-        liar = asyncio.create_task(lying)
+        impostor = asyncio.create_task(lying)
         with pytest.raises(UnavailableError, match="no directories were removed"):
             await make_cleaner(site, MemoryBroker(broker.node), keys).clean()
-        await liar
+        await impostor
     assert site.get_run_dir(run).exists()
 
 
@@ -156,7 +156,7 @@ async def test_worker_cleans_its_remote_job_host(tmp_path: Path) -> None:
     async with create_provider(make_ssh_settings(tmp_path)) as provider:
         worker = make_cleaner(SiteLayout("s1", tmp_path / "site"), MemoryBroker(broker.node), keys)
         gone = await worker.clean_remote(provider.open_cleaner)
-    assert [one.candidate.name for one in gone] == [finished]
+    assert [item.candidate.name for item in gone] == [finished]
     assert {path.name for path in there.runs_dir.iterdir()} == {active, unknown}
     serving.cancel()
     await asyncio.wait([serving])

@@ -80,24 +80,24 @@ async def test_nothing_is_sent_to_server_with_invalid_certificate(
     tls = authority.make_server_context(*names, days=days)
     async with run_mail_server(tls=tls, implicit=way == "smtps") as server:
         verdict, outcome = await send_email(authority, f"{way}://127.0.0.1:{server.port}")
-    assert (verdict, description in outcome, server.tries) == ("again", True, 0)
+    assert (verdict, description in outcome, server.tries) == ("retry", True, 0)
 
 
 async def test_nothing_is_sent_to_server_without_tls(authority: CertificateAuthority) -> None:
     async with run_mail_server() as server:
         verdict, outcome = await send_email(authority, f"smtp://127.0.0.1:{server.port}")
-        assert (verdict, "does not support STARTTLS" in outcome) == ("again", True)
+        assert (verdict, "does not support STARTTLS" in outcome) == ("retry", True)
         verdict, outcome = await send_email(authority, f"smtps://127.0.0.1:{server.port}")
-        assert (verdict, "is smtps:// the right scheme for this server?" in outcome) == ("again", True)
+        assert (verdict, "is smtps:// the right scheme for this server?" in outcome) == ("retry", True)
     assert server.mails == []
 
 
 @pytest.mark.parametrize(
     ("answers", "verdict"),
     [
-        ({ADA: "450 4.2.0 greylisted"}, "again"),
+        ({ADA: "450 4.2.0 greylisted"}, "retry"),
         ({ADA: "550 5.1.1 no such user"}, "refused"),
-        ({"data": "451 4.3.0 later"}, "again"),
+        ({"data": "451 4.3.0 later"}, "retry"),
         ({"data": "554 5.7.1 spam"}, "refused"),
     ],
 )
@@ -115,7 +115,7 @@ async def test_rejection_is_not_permanent_while_another_server_is_unreachable(au
     async with run_mail_server() as server:
         server.answers = {ADA: "550 relaying denied"}
         verdict, outcome = await send_email(authority, "smtp://127.0.0.1:1", f"plain://127.0.0.1:{server.port}")
-    assert verdict == "again"
+    assert verdict == "retry"
     assert "127.0.0.1:1: cannot be reached: Connection refused; " in outcome
 
 
@@ -208,9 +208,9 @@ async def test_webhook_is_signed_and_response_status_decides_result(secret: Path
     gone = await hooks.post(get_webhook_name(url), {"id": "a"})
     unknown = await hooks.post("elsewhere-1", {"id": "a"})
 
-    assert [one.status for one in results] == ["sent", "again", "again", "refused", "refused"]
-    assert (gone.status, unknown.status) == ("again", "refused")
-    assert not any("hidden" in one.detail for one in [*results, gone])
+    assert [result.status for result in results] == ["sent", "retry", "retry", "refused", "refused"]
+    assert (gone.status, unknown.status) == ("retry", "refused")
+    assert not any("hidden" in item.detail for item in [*results, gone])
     head, body = requests[0]
     signature = hmac.new(PASSWORD.encode(), body, hashlib.sha256).hexdigest()
     assert f"{SIGNATURE_HEADER}: sha256={signature}".lower().encode() in head.lower()
@@ -243,7 +243,7 @@ async def test_doctor_reports_each_unresponsive_server_within_timeout(
     monkeypatch.setattr(mailing, "_CHECK_TIMEOUT_S", 1.0)
     with ExitStack() as stack:
         silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        urls = [f"plain://127.0.0.1:{one.getsockname()[1]}" for one in silent]
+        urls = [f"plain://127.0.0.1:{item.getsockname()[1]}" for item in silent]
         async with asyncio.timeout(2.5):
             found = await doctor.check_mail(Settings(mail_servers=urls, mail_ca=authority.file, mail_to=[ADA]))
     assert [finding.message.partition(" ")[0] for finding in found] == [f"{url[8:]}:" for url in urls]

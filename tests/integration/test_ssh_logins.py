@@ -33,8 +33,8 @@ def ssh(sshd: SshServer, tmp_path: Path) -> Path:
 
 
 def fingerprint() -> str:
-    reported = ["ssh-keygen", "-l", "-f", get_shared_sshd().directory / "host_key.pub"]
-    return subprocess.run(reported, capture_output=True, text=True, check=True).stdout.split()[1]
+    command = ["ssh-keygen", "-l", "-f", get_shared_sshd().directory / "host_key.pub"]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()[1]
 
 
 async def log_in(provider: SshProvider) -> None:

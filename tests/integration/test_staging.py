@@ -381,7 +381,7 @@ async def test_cancelled_fetch_leaves_no_partial_file(site: SiteLayout, web: Web
     web.pages["/slow"] = FakeResponse(b"x" * 4_000_000, stalls=True)
     directory = site.get_run_dir(RUN)
     fetching = asyncio.create_task(fetch_file(http(site, web), web.url("/slow"), directory / "x"))
-    await wait_until(lambda: any(one.stat().st_size for one in site.root.glob(f"runs/{RUN}/*")))
+    await wait_until(lambda: any(path.stat().st_size for path in site.root.glob(f"runs/{RUN}/*")))
     fetching.cancel()
     with pytest.raises(asyncio.CancelledError):
         await fetching

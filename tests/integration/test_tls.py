@@ -50,8 +50,8 @@ async def test_database_connection_uses_tls_and_verifies_certificate(
         await store.migrate(shards=4)
         encrypted = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
         assert await store.read_raw(lambda connection: connection.exec_driver_sql(encrypted).scalar())
-    stranger = _make_other_authority(tmp_path)
-    async with open_store(f"{tls_database_url}?sslmode=verify-full&sslrootcert={stranger.file}") as store:
+    other_authority = _make_other_authority(tmp_path)
+    async with open_store(f"{tls_database_url}?sslmode=verify-full&sslrootcert={other_authority.file}") as store:
         with pytest.raises(StoreUnavailableError, match="certificate"):
             await store.now()
 
@@ -68,8 +68,8 @@ async def test_broker_connection_uses_tls_and_verifies_certificate(
         url = amqp_url.replace("amqp:", "amqps:").replace(f":{rabbitmq.port}", f":{port}")
         async with RabbitMQBroker.connect(f"{url}?cafile={authority.file}", name="test") as broker:
             await broker.declare([SUBMISSIONS_QUEUE])
-        stranger = _make_other_authority(tmp_path)
-        async with RabbitMQBroker.connect(f"{url}?cafile={stranger.file}", name="test", timeout_s=2) as broker:
+        other_authority = _make_other_authority(tmp_path)
+        async with RabbitMQBroker.connect(f"{url}?cafile={other_authority.file}", name="test", timeout_s=2) as broker:
             with pytest.raises(BrokerUnavailableError, match="certificate"):
                 await broker.declare([SUBMISSIONS_QUEUE])
 

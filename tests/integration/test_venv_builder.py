@@ -35,8 +35,8 @@ class BuildOutput:
         self.lines.append(line)
         self.more.set()
 
-    async def wait_for(self, phrase: str) -> None:
-        while not any(phrase in line for line in self.lines):
+    async def wait_for(self, message: str) -> None:
+        while not any(message in line for line in self.lines):
             self.more.clear()
             await self.more.wait()
 
@@ -144,25 +144,25 @@ async def test_concurrent_builds_build_once(uv: Venvs) -> None:
     received = BuildOutput()
     async with asyncio.TaskGroup() as group:
         building = [group.create_task(uv.build(EnvSpec.model_validate({}), log=received)) for _ in range(4)]
-    built = [one.result() for one in building]
-    assert sorted(one.reused for one in built) == [False, True, True, True]
-    assert len({one.path for one in built}) == 1
+    built = [item.result() for item in building]
+    assert sorted(item.reused for item in built) == [False, True, True, True]
+    assert len({item.path for item in built}) == 1
     assert sum("building" in line and "for Python" in line for line in received.lines) == 1
 
 
 async def test_failed_build_reports_reason_and_leaves_no_files(venvs: Venvs, tmp_path: Path) -> None:
-    wanted = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
+    requirement = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
     with pytest.raises(TaskFailedError, match="no compiler for rabbits") as failed:
-        await venvs.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput())
+        await venvs.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
     assert list_environments(tmp_path / "envs") == []
 
 
 async def test_build_does_not_see_worker_secrets(uv: Venvs, tmp_path: Path) -> None:
-    wanted = package(
+    requirement = package(
         tmp_path / "curious", "open(os.path.join(os.path.dirname(__file__), 'seen'), 'w').write(str(dict(os.environ)))"
     )
-    await uv.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput())
+    await uv.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
     seen = (tmp_path / "curious/seen").read_text()
     assert "UV_SYSTEM_CERTS" in seen
     assert "s3cr3t" not in seen
@@ -184,10 +184,12 @@ async def test_wrong_hash_in_lock_fails_build(venvs: Venvs, tmp_path: Path) -> N
 async def test_cancelled_build_leaves_no_processes_or_files(venvs: Venvs, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
-    wanted = package(
+    requirement = package(
         tmp_path / "slow", f"open({str(begun)!r}, 'w').write(str(os.getpid()))\nimport time\ntime.sleep(60)"
     )
-    building = asyncio.create_task(venvs.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput()))
+    building = asyncio.create_task(
+        venvs.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+    )
     backend = int(await asyncio.to_thread(begun.read_text))
     building.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -232,7 +234,7 @@ async def worker(envs: Path, builder: str, recipe: dict[str, Any]) -> asyncio.su
 
 async def test_two_concurrent_processes_build_once(tmp_path: Path) -> None:
     workers = [await worker(tmp_path / "envs", "uv", {}) for _ in range(2)]
-    printed = [(await one.communicate())[0].decode().splitlines()[-1].split() for one in workers]
+    printed = [(await worker.communicate())[0].decode().splitlines()[-1].split() for worker in workers]
     assert sorted(token for token, _ in printed) == ["new", "reused"]
     assert printed[0][1] == printed[1][1]
 
@@ -241,13 +243,13 @@ async def test_build_waits_for_surviving_installer_of_killed_worker(uv: Venvs, t
     begun, gate = tmp_path / "begun", tmp_path / "gate"
     os.mkfifo(begun)
     os.mkfifo(gate)
-    wanted = package(
+    requirement = package(
         tmp_path / "slow",
         f"if os.path.exists({str(gate)!r}):\n"
         f"    open({str(begun)!r}, 'w').write(str(os.getpid()))\n"
         f"    open({str(gate)!r}).read()",
     )
-    recipe = {"requirements": [wanted]}
+    recipe = {"requirements": [requirement]}
     killed = await worker(tmp_path / "envs", "uv", recipe)
     await asyncio.to_thread(begun.read_text)
     killed.kill()
@@ -267,11 +269,11 @@ async def test_build_waits_for_surviving_installer_of_killed_worker(uv: Venvs, t
 async def test_killed_installer_fails_build_and_leaves_no_files(uv: Venvs, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
-    wanted = package(
+    requirement = package(
         tmp_path / "slow",
         f"open({str(begun)!r}, 'w').write(str(os.getpgid(0)))\nimport time\ntime.sleep(60)",
     )
-    building = asyncio.create_task(uv.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput()))
+    building = asyncio.create_task(uv.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput()))
     os.kill(int(await asyncio.to_thread(begun.read_text)), 9)
     with pytest.raises(TaskFailedError, match="killed by signal 9") as failed:
         await building

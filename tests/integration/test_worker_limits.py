@@ -96,15 +96,15 @@ async def test_unsent_logs_of_all_attempts_share_one_buffer_limit(
     broker = BlockedBroker()
     printer = LogSender(make_worker_instance(broker))
     many = [work(n, claimed=True) for n in range(50)]
-    for one in many:
-        printer.attach(one)
+    for item in many:
+        printer.attach(item)
         for _ in range(10):
-            one.assignment.log("stdout", "x" * 500)
+            item.assignment.log("stdout", "x" * 500)
     broker.unblocked.set()
     for _ in range(3):
         await printer.flush()
-    for one in many:
-        assert await printer.deliver(SHARD, printer.finish(one))
+    for item in many:
+        assert await printer.deliver(SHARD, printer.finish(item))
     sent = b"".join(message.body for message in broker.sent if message.kind == LogBatch.KIND)
     assert 9_000 <= sent.count(b"x" * 10) * 10 <= 16_000
     assert sent.count(b"[4,900 bytes are missing here]") >= 45
@@ -134,7 +134,7 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
     with capture_logs() as logs:
         async with asyncio.timeout(20), WorkerHarness(scheduler, executor, SITE, spool=spool):
             await scheduler.send_reply(limit=SlotLimit(slots=1, reason="a drain"))
-            await scheduler.next_heartbeat(lambda beat: beat.limit == 1)
+            await scheduler.next_heartbeat(lambda heartbeat: heartbeat.limit == 1)
             for n in range(2):
                 await scheduler.send_dispatches(scheduler.make_dispatch(n))
                 await scheduler.grant(await scheduler.next_claims())
@@ -146,9 +146,9 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
             await scheduler.grant(await scheduler.next_claims())
             stored: AttemptRef = (await scheduler.next_report()).ref
             assert [entry.ref for entry in await spool.load()] == [stored]
-    reported = {line["event"]: line["error"] for line in logs if "error" in line}
+    errors = {line["event"]: line["error"] for line in logs if "error" in line}
     for event in ("cannot write to the spool", "cannot save the slot limit", "cannot save the worker instance token"):
-        assert any(one.startswith(event) and "No space left" in error for one, error in reported.items()), event
+        assert any(one.startswith(event) and "No space left" in error for one, error in errors.items()), event
     assert not list((small_disk / "spool").glob(".*.draft"))
 
 

@@ -61,14 +61,16 @@ async def run_fake_scheduler(url: str, directory: Path) -> AsyncIterator[FakeSch
 async def run_worker(
     url: str, directory: Path, scheduler: FakeScheduler, **env: str
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    reported = {"BROKER": url, "STATE": str(directory), "WORKER": "w1", "SLOTS": "4", "STOP_TIMEOUT": "10s"}
+    settings = {"BROKER": url, "STATE": str(directory), "WORKER": "w1", "SLOTS": "4", "STOP_TIMEOUT": "10s"}
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", PROGRAM, stdout=asyncio.subprocess.DEVNULL,
-        env={**os.environ, **{f"WARRENER_{name}": value for name, value in reported.items()}, **env},
+        env={**os.environ, **{f"WARRENER_{name}": value for name, value in settings.items()}, **env},
     )  # fmt: skip
     try:
         async with asyncio.timeout(30):
-            await scheduler.next_heartbeat(lambda beat: beat.state == "up" and beat.instance_id != scheduler.previous)
+            await scheduler.next_heartbeat(
+                lambda heartbeat: heartbeat.state == "up" and heartbeat.instance_id != scheduler.previous
+            )
             scheduler.previous = scheduler.instance_id
             yield process
     finally:
@@ -96,7 +98,7 @@ async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, t
         process.send_signal(signal.SIGTERM)
         report = await scheduler.next_report()
         assert (report.output, report.token) == ("rested", scheduler.make_token(report))
-        await scheduler.next_heartbeat(lambda beat: beat.state == "leaving")
+        await scheduler.next_heartbeat(lambda heartbeat: heartbeat.state == "leaving")
         assert await process.wait() == 0
 
 
@@ -145,7 +147,7 @@ async def test_result_survives_broker_outage(rabbitmq: RabbitMQNode, amqp_url: s
     ):
         await dispatch_call(scheduler, 0, "nap", 1.0, once=True)
         await scheduler.grant(await scheduler.next_claims())
-        await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))
+        await scheduler.next_heartbeat(lambda heartbeat: bool(heartbeat.attempts))
         rabbitmq.kill()
         rabbitmq.start()
         assert (await scheduler.next_report()).output == "rested"

@@ -99,7 +99,7 @@ def _generate_added(rng: Random, generator: str, value: int) -> dict[str, Any]:
 
 def _without_run_ids(value: Any) -> Any:
     if isinstance(value, dict):
-        return {name: _without_run_ids(one) for name, one in value.items() if name != "run"}
+        return {name: _without_run_ids(element) for name, element in value.items() if name != "run"}
     return value
 
 
@@ -211,6 +211,6 @@ def check_seed(seed: int) -> bool:
     fresh.finish()
     found, expected = disturbed.results(), fresh.results()
     different = sorted(name for name in found | expected if found.get(name, "absent") != expected.get(name, "absent"))
-    states = {name: [one.cluster.get_states(one.run).get(name) for one in (disturbed, fresh)] for name in different}
+    states = {name: [item.cluster.get_states(item.run).get(name) for item in (disturbed, fresh)] for name in different}
     assert (fresh.state, different) == (RunState.SUCCEEDED, []), f"{states}\n{dump_json(workflow)}\n{disturbed.log}"
     return True

@@ -44,7 +44,7 @@ def copy_as_other_workflow(workflow: dict[str, Any]) -> dict[str, Any]:
 def edit_one_task(rng: Random, workflow: dict[str, Any]) -> dict[str, Any]:
     """Return a copy in which one task computes something else, as after a bug fix by its author."""
     workflow = copy.deepcopy(workflow)
-    tasks = [task for one in (workflow, *workflow.get("workflows", {}).values()) for task in one["tasks"].values()]
+    tasks = [task for item in (workflow, *workflow.get("workflows", {}).values()) for task in item["tasks"].values()]
     # An explicit key promises that the work is the same, so such a task is not edited.
     editable = [task for task in tasks if _get_args(task) is not None and "key" not in task.get("cache", ())]
     if editable:
@@ -180,7 +180,7 @@ class _Generator:
         task["needs"], inputs = [], {}
         # After a branch, two dependencies may exclude each other. Without a join, such a workflow is invalid.
         has_branch = any(
-            "case" in need or need.get("on") == "failed" for one in tasks.values() for need in get_needs(one)
+            "case" in need or need.get("on") == "failed" for task in tasks.values() for need in get_needs(task)
         )
         if len(names) > 1 and (has_branch or self._maybe("branch", 0.4)):
             task["join"] = self.rng.choice(["none_failed", "all_done"])
@@ -248,7 +248,7 @@ class _Generator:
         if self.rng.random() < 0.7:
             return {"cleanup": {"of": name}, **self._make_body({"program": "destroy", "of": name, "uses": uses})}
         first, second = self._new_name(), self._new_name()
-        destroy = {"program": "destroy", "of": f"../{name}", "uses": [f"../{one}" for one in uses]}
+        destroy = {"program": "destroy", "of": f"../{name}", "uses": [f"../{item}" for item in uses]}
         tasks = {
             first: self._make_body({"program": "compute", "label": f"alpha.{first}"}),
             second: {"needs": [first], **self._make_body(destroy)},

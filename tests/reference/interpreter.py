@@ -124,9 +124,9 @@ def get_needs(task: dict[str, Any]) -> list[dict[str, Any]]:
 def render(value: Any, context: dict[str, Any]) -> Any:
     """Render the templates in a value. A template is always a whole string."""
     if isinstance(value, dict):
-        return {name: render(one, context) for name, one in value.items()}
+        return {name: render(element, context) for name, element in value.items()}
     if isinstance(value, list):
-        return [render(one, context) for one in value]
+        return [render(element, context) for element in value]
     template = _TEMPLATE.fullmatch(value) if isinstance(value, str) else None
     return evaluate(template[1], context) if template else value
 

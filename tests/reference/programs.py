@@ -84,12 +84,12 @@ def run_program(args: dict[str, Any], path: str, state: ExternalState, read_sour
 def normalize(value: Any) -> Any:
     """Remove from an output the run IDs of sub-workflows, and the levels that `MOVED` tasks add."""
     if isinstance(value, list):
-        return [normalize(one) for one in value]
+        return [normalize(element) for element in value]
     if not isinstance(value, dict):
         return value
     if "outputs" in value:
         return normalize(value["outputs"])
-    return normalize(value[MOVED]) if MOVED in value else {name: normalize(one) for name, one in value.items()}
+    return normalize(value[MOVED]) if MOVED in value else {name: normalize(element) for name, element in value.items()}
 
 
 def _resolve(name: str, path: str) -> str:

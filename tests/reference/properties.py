@@ -235,7 +235,7 @@ def check_resources_removed(run: RunModel) -> None:
 def check_admission(runs: Collection[RunModel], backfill_parallel: int) -> None:
     """Check the limits on the number of active runs."""
     users: dict[tuple[str, int], list[str]] = defaultdict(list)
-    for run in (one for one in runs if one.state in ACTIVE):
+    for run in (run for run in runs if run.state in ACTIVE):
         if "concurrency" in run.workflow:
             users["concurrency", run.workflow["concurrency"]["max"]].append(run.name)
         if run.origin == "schedule":

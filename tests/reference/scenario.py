@@ -109,7 +109,10 @@ class Scenario:
                 if not self.attempts:
                     break
                 await self._work(self.rng.choice([0.3, 0.6, 1]))
-                if any(one.run.is_teardown(one.path) for one in self.attempts.values()) and self.rng.random() < 0.4:
+                if (
+                    any(attempt.run.is_teardown(attempt.path) for attempt in self.attempts.values())
+                    and self.rng.random() < 0.4
+                ):
                     break  # Teardown is short, and would rarely be disturbed otherwise.
             await self._perform_random_action()
             await self._check_results()
@@ -147,7 +150,7 @@ class Scenario:
         """Resume the paused runs, and finish attempts until every run has ended."""
         idle_s = 0
         for _ in range(_MAX_STEPS):
-            for run in [one for one in self.runs.values() if one.id in self.cluster.engine.state.runs.paused]:
+            for run in [run for run in self.runs.values() if run.id in self.cluster.engine.state.runs.paused]:
                 await self._resume(run)
             unfinished = [run.name for run in self.runs.values() if run.state not in FINAL]
             if self.attempts:
@@ -263,7 +266,9 @@ class Scenario:
     async def _cancel_subworkflow(self, run: RunModel) -> None:
         inner = [one for one, (root, _) in self._locations.items() if root is run and one != run.id]
         inner = [
-            one for one in inner if self._states.get(one) == "running" and not run.is_teardown(self._locations[one][1])
+            item
+            for item in inner
+            if self._states.get(item) == "running" and not run.is_teardown(self._locations[item][1])
         ]
         if inner and not run.is_paused:
             await self._request("POST", f"/runs/{self.rng.choice(inner)}/cancel")
@@ -333,7 +338,11 @@ class Scenario:
         if await self._request("POST", f"/runs/{run.id}/change", {"params": params}):
             run.params, run.is_overridden = params, True
             tasks = self._nest(run.workflow)["tasks"]
-            body = {"tasks": [*tasks], "cancel": True, "fresh_items": any("for_each" in one for one in tasks.values())}
+            body = {
+                "tasks": [*tasks],
+                "cancel": True,
+                "fresh_items": any("for_each" in task for task in tasks.values()),
+            }
             response = await self._send_rerun(run, body)
             run.is_overridden = not response or bool(response["pending"])
 
@@ -386,8 +395,12 @@ class Scenario:
 
     async def _work(self, share: float) -> None:
         """Finish about this fraction of the attempts, and claim the others. A short call reports without a claim."""
-        ready = [one for one in self.attempts.values() if one.grant or (one.dispatch.token and not one.is_claimed)]
-        finishing = [one for one in ready if self.rng.random() < share] or ready[:1]
+        ready = [
+            attempt
+            for attempt in self.attempts.values()
+            if attempt.grant or (attempt.dispatch.token and not attempt.is_claimed)
+        ]
+        finishing = [item for item in ready if self.rng.random() < share] or ready[:1]
         self.rng.shuffle(finishing)
         self.cluster.advance_time(0.001)
         self.cluster.settle(*[self._finish(attempt) for attempt in finishing], *self._claims())
@@ -396,7 +409,9 @@ class Scenario:
     def _work_during_request(self, seconds: float) -> None:
         """Confirm stops and finish teardown tasks, which is what `rerun --cancel` waits for."""
         claimed = [attempt for attempt in self.attempts.values() if attempt.grant]
-        reports = [self._finish(one) for one in claimed if one.is_stopped or one.run.is_teardown(one.path)]
+        reports = [
+            self._finish(attempt) for attempt in claimed if attempt.is_stopped or attempt.run.is_teardown(attempt.path)
+        ]
         self.cluster.advance_time(seconds)
         self.cluster.settle(*reports, *self._claims(), *self._heartbeats())
 
@@ -474,13 +489,15 @@ class Scenario:
                 # Any cancellation ends the pause of the run that it reaches, so that the run's teardown can proceed.
                 if not (run.is_paused and run.is_teardown(path) and self._is_cancelling(dispatch.run)):
                     self._check(properties.check_dispatch, run, path)
-                claimed = [one.path for one in self.attempts.values() if one.run is run and one.grant]
+                claimed = [attempt.path for attempt in self.attempts.values() if attempt.run is run and attempt.grant]
                 for monitor in self._list_monitors(dispatch.run):
                     self._check(monitor.handle_dispatch, path, claimed)
         if dispatches:
             # The scheduler may have abandoned an attempt that was never claimed. Its claim will be refused.
             live = {row.attempt_ref for row in cluster.engine.state.attempts.in_flight.values()}
-            running = [(one.run, one.path) for ref, one in self.attempts.items() if one.grant or ref in live]
+            running = [
+                (attempt.run, attempt.path) for ref, attempt in self.attempts.items() if attempt.grant or ref in live
+            ]
             self._check(properties.check_parallelism, running)
         if events:
             self._check(properties.check_admission, self.runs.values(), self.backfill_parallel)

@@ -140,7 +140,9 @@ def test_null_bytes_are_replaced_before_reaching_database(harness: SchedulerHarn
         )
     )
     assert harness.get_task(run).message == "no�room"
-    assert [one.reason for one in harness.engine.state.fleet.restrictions.quarantines.values()] == ["no�room"]
+    assert [quarantine.reason for quarantine in harness.engine.state.fleet.restrictions.quarantines.values()] == [
+        "no�room"
+    ]
     run = harness.submit({"a": job()})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run], reason="a\0b"))
     assert harness.get_task(run).message == "a�b"
@@ -270,17 +272,20 @@ def test_task_events_include_run_and_owner(harness: SchedulerHarness, call_worke
     effects: list[Any] = []
     run = harness.submit({"a": call()})
     effects = harness.deliver(call_worker.report(harness.last_dispatch())).best_effort_messages
-    (reported,) = (json.loads(one.body)["events"] for one in effects if one.routing_key == "tasks")
-    assert {(one["run"], one["owner"]) for one in reported} == {(run, "me")}
-    assert all(one["key"] and one["at"].endswith("Z") for one in reported)
+    (events,) = (json.loads(effect.body)["events"] for effect in effects if effect.routing_key == "tasks")
+    assert {(event["run"], event["owner"]) for event in events} == {(run, "me")}
+    assert all(event["key"] and event["at"].endswith("Z") for event in events)
 
 
 # ── many runs in a short message ─────────────────────────────────────────────────────────────────────────────────
 
-SOUGHT = "{{ [" + ", ".join(["params.b in params.a"] * 60) + "] | length }}"
+SEARCHED = "{{ [" + ", ".join(["params.b in params.a"] * 60) + "] | length }}"
 COSTLY: dict[str, dict[str, Any]] = {
     "many tasks": {"tasks": {f"t{n}": {"job": {"argv": ["true", "{{ run.id }}"]}} for n in range(4_900)}},
-    "long searches": {"params": {"a": "x" * 250_000, "b": "y" * 200_000}, "tasks": {"t": {"job": {"argv": [SOUGHT]}}}},
+    "long searches": {
+        "params": {"a": "x" * 250_000, "b": "y" * 200_000},
+        "tasks": {"t": {"job": {"argv": [SEARCHED]}}},
+    },
     "misspelt parameters": {"params": {f"p{n}ab": "" for n in range(300)}, "tasks": {"t": job()}},
 }
 

@@ -72,7 +72,11 @@ def test_corrupt_task_row_does_not_block_other_runs(damage: str, state: str) -> 
         harness.add_workers(worker)
         good = harness.submit({"a": job(), "b": job(needs=["a"])})
         for name in "ab":
-            dispatch = next(one for one in reversed(harness.dispatches) if (one.run, one.task_name) == (good, name))
+            dispatch = next(
+                dispatch
+                for dispatch in reversed(harness.dispatches)
+                if (dispatch.run, dispatch.task_name) == (good, name)
+            )
             harness.deliver(worker.report(harness.grant(worker, dispatch)))
         harness.advance(seconds=40)
         assert harness.get_run(good).state == RunState.SUCCEEDED
@@ -111,7 +115,7 @@ def test_run_with_invalid_timestamp_does_not_block_other_runs(column: str, momen
     harness.crash()
     harness.add_workers(worker)
     good = harness.submit({"a": job()})
-    dispatch = next(one for one in reversed(harness.dispatches) if one.run == good)
+    dispatch = next(dispatch for dispatch in reversed(harness.dispatches) if dispatch.run == good)
     harness.deliver(worker.report(harness.grant(worker, dispatch)))
     assert harness.get_run(good).state == RunState.SUCCEEDED
     assert good in {run.id for run in harness.transact(lambda tx: tx.runs.list(RunFilter()))}

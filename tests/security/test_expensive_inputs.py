@@ -81,7 +81,7 @@ def test_wait_collects_no_more_events_than_task_can_receive() -> None:
 def test_expensive_template_over_long_window_is_rejected() -> None:
     events_harness, paths = EventsHarness(), ("a/{{ [" + "1+1," * 480 + "] | length }}", "a/{{ day | date('%Y/%j') }}")
     wide, plain = (
-        events_harness.start_run({"a": call(awaits={"dataset": one, "days": "TODAY-1999..TODAY"})}) for one in paths
+        events_harness.start_run({"a": call(awaits={"dataset": path, "days": "TODAY-1999..TODAY"})}) for path in paths
     )
     assert "use a shorter template" in str(events_harness.get_task(wide).message)
     assert events_harness.get_task(plain).state == "deferred"

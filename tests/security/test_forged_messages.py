@@ -111,12 +111,12 @@ def test_report_with_wrong_token_gets_no_receipt(harness: SchedulerHarness, vict
 def test_heartbeat_is_accepted_only_from_control_queue(
     harness: SchedulerHarness, victim: FakeWorker, queue: str
 ) -> None:
-    ghost = FakeWorker("ghost", TaskKind.JOB)
-    harness.deliver(harness.make_delivery(ghost.heartbeat(), queue=queue))
+    unknown_worker = FakeWorker("ghost", TaskKind.JOB)
+    harness.deliver(harness.make_delivery(unknown_worker.heartbeat(), queue=queue))
     assert harness.engine.state.fleet.get("ghost") is None
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))
     assert "unexpected message kind" in dead_letters.reason
-    harness.deliver(harness.make_delivery(ghost.heartbeat(), queue="control.one"))
+    harness.deliver(harness.make_delivery(unknown_worker.heartbeat(), queue="control.one"))
     assert harness.engine.state.fleet.get("ghost") is not None
 
 
@@ -149,11 +149,14 @@ def test_unreadable_control_message_is_dropped_not_dead_lettered(harness: Schedu
 def test_claim_of_unknown_worker_is_refused_and_changes_nothing(harness: SchedulerHarness, victim: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
-    ghost = FakeWorker("ghost", TaskKind.JOB)
-    harness.deliver(ghost.claim(dispatch))
-    harness.workers["ghost"] = ghost  # It receives responses, but never sends a heartbeat.
+    unknown_worker = FakeWorker("ghost", TaskKind.JOB)
+    harness.deliver(unknown_worker.claim(dispatch))
+    harness.workers["ghost"] = unknown_worker  # It receives responses, but never sends a heartbeat.
     harness.advance(seconds=HEARTBEAT_WAIT.total_seconds())
-    assert (ghost.grants, ghost.refusals) == ([], [(dispatch.ref, "no heartbeat was received from ghost")])
+    assert (unknown_worker.grants, unknown_worker.refusals) == (
+        [],
+        [(dispatch.ref, "no heartbeat was received from ghost")],
+    )
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 1)
     assert harness.grant(victim, dispatch)
 
@@ -180,7 +183,7 @@ def test_claim_of_worker_restarted_at_other_site_waits_for_its_heartbeat(
 
 
 @pytest.mark.parametrize(
-    "ghost",
+    "unknown_worker",
     [
         FakeWorker("ghost", TaskKind.ENV),
         FakeWorker("ghost", TaskKind.CALL, app="other"),
@@ -189,18 +192,18 @@ def test_claim_of_worker_restarted_at_other_site_waits_for_its_heartbeat(
     ids=["kind", "app", "site"],
 )
 def test_claim_from_worker_of_other_task_queue_changes_nothing(
-    harness: SchedulerHarness, victim: FakeWorker, ghost: FakeWorker
+    harness: SchedulerHarness, victim: FakeWorker, unknown_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
-    harness.add_workers(ghost)
-    ghost.site = "local"  # The site that it states in its claim.
-    if ghost.kind is TaskKind.JOB:
+    harness.add_workers(unknown_worker)
+    unknown_worker.site = "local"  # The site that it states in its claim.
+    if unknown_worker.kind is TaskKind.JOB:
         assert harness.engine.state.fleet.get("ghost").site == "elsewhere"
     for _ in range(50):
-        harness.deliver(ghost.claim(dispatch))
+        harness.deliver(unknown_worker.claim(dispatch))
     harness.advance(seconds=2)
-    assert ghost.grants == []
+    assert unknown_worker.grants == []
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 1)
     assert harness.grant(victim, dispatch)
 
@@ -224,12 +227,12 @@ def test_lost_queue_reports_are_limited_to_its_workers_and_throttled(
     harness: SchedulerHarness, victim: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
-    stranger = FakeWorker("call-z", app="other")
-    harness.add_workers(stranger)
+    other_app_worker = FakeWorker("call-z", app="other")
+    harness.add_workers(other_app_worker)
     for _ in range(20):
         harness.now += timedelta(seconds=0.1)
         harness.deliver(
-            stranger.heartbeat(
+            other_app_worker.heartbeat(
                 lost_queues=[LostQueue(task_queue="job", ago_s=0), LostQueue(task_queue="worker.job-a", ago_s=0)]
             )
         )
@@ -258,8 +261,8 @@ def test_forged_workers_are_bounded_and_raise_one_alert(harness: SchedulerHarnes
 def test_forged_task_queues_are_bounded(harness: SchedulerHarness, victim: FakeWorker) -> None:
     """The scheduler's demand message lists the task queues, and has size limits like every message."""
     for number in range(160):
-        ghost = FakeWorker(f"ghost-{number}", TaskKind.CALL)
-        harness.deliver(ghost.heartbeat(apps=[f"a{number}-{app}" for app in range(64)]))
+        unknown_worker = FakeWorker(f"ghost-{number}", TaskKind.CALL)
+        harness.deliver(unknown_worker.heartbeat(apps=[f"a{number}-{app}" for app in range(64)]))
     harness.advance(seconds=6)
     run = harness.submit({"a": job()})
     harness.deliver(victim.report(harness.grant(victim, harness.last_dispatch())))

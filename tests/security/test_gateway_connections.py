@@ -170,10 +170,10 @@ async def test_connection_is_closed_if_response_is_not_read(client: AsyncClient,
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         slow.connect(("127.0.0.1", port))
         head = f"GET /api/v1/runs/{run.id} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
-        with capture_logs() as reported:
+        with capture_logs() as captured:
             slow.sendall(head.encode() * 8)  # The responses exceed the kernel's socket buffers.
             await wait_until(
-                lambda: any(line.get("reason") == "client is not reading the response" for line in reported)
+                lambda: any(line.get("reason") == "client is not reading the response" for line in captured)
             )
         assert await asyncio.to_thread(_is_cut, slow)
     assert len((await client.get_status(run.id)).params["x"]) == 900_000  # A client that reads gets the whole response.

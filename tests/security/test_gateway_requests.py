@@ -71,10 +71,10 @@ async def test_body_with_unterminated_string_is_rejected_without_blocking(settin
 
 
 async def test_protocol_upgrade_is_ignored(settings: Settings) -> None:
-    for wanted in (b"websocket", b"h2c"):
+    for protocol in (b"websocket", b"h2c"):
         head = (
             b"GET /api/v1/runs HTTP/1.1\r\nHost: gateway\r\nConnection: Upgrade, close\r\nUpgrade: "
-            + wanted
+            + protocol
             + b"\r\n\r\n"
         )
         assert await answers(settings, head) == ["200"]

@@ -15,16 +15,16 @@ OLD, NEW = "o" * 32, "n" * 32
 
 
 def scope(*authorization: str) -> dict[str, object]:
-    return {"headers": [(b"authorization", one.encode()) for one in authorization]}
+    return {"headers": [(b"authorization", item.encode()) for item in authorization]}
 
 
 @pytest.mark.parametrize("token", ["a", "x" * 31, f"{NEW},short", f"{NEW},"])
 async def test_short_token_is_rejected_with_hint_to_generate_one(tmp_path: Path, token: str) -> None:
     with pytest.raises(
         InvalidSettingsError, match=r"WARRENER_TOKEN.*at least 32 characters.*openssl rand -hex 32"
-    ) as reported:
+    ) as captured:
         await run(make_settings(tmp_path, listen="http://127.0.0.1:1", token=token))
-    assert NEW not in str(reported.value)
+    assert NEW not in str(captured.value)
 
 
 def test_old_and_new_tokens_are_both_accepted_during_rotation() -> None:

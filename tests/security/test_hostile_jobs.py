@@ -18,13 +18,13 @@ from warrener.core.errors import TaskFailedError
 async def test_job_attacking_its_runner_does_not_block_other_jobs(name: str, tmp_path: Path) -> None:
     worker, mark = JobExecutorHarness(tmp_path), tmp_path / "found"
     hostile = worker.make_assignment(JOBS[name], env={"FOUND": str(mark)}, timeout_s=20)
-    performing = asyncio.create_task(worker.executor.execute(hostile))
-    await wait_until(lambda: mark.exists() or performing.done())
-    assert mark.exists(), "it did not find the folder of its attempt"
+    execution = asyncio.create_task(worker.executor.execute(hostile))
+    await wait_until(lambda: mark.exists() or execution.done())
+    assert mark.exists(), "it did not find the directory of its attempt"
     assert await worker.executor.execute(worker.make_assignment(attempt=2)) == {"exit_code": 0}
     if name == "its runner frozen":  # Only the worker can kill this job, and it would wait for the timeout.
         hostile.stop_reason = "cancelled"
-        performing.cancel()
+        execution.cancel()
     with suppress(TaskFailedError, asyncio.CancelledError):
-        await performing
+        await execution
     assert find_commands_with_env(str(mark)) == []

@@ -17,7 +17,7 @@ def test_symlink_cannot_add_excluded_file_to_package(tmp_path: Path, secret: str
     (tmp_path / secret).write_text("hunter2")
     (tmp_path / ".warrenerignore").write_text("private")
     (tmp_path / "copy").symlink_to(".warrenerignore")
-    assert [one.name for one in list_package_files(build_package(tmp_path).content)] == [".warrenerignore", "copy"]
+    assert [file.name for file in list_package_files(build_package(tmp_path).content)] == [".warrenerignore", "copy"]
     (tmp_path / "logo.png").symlink_to(secret)
     with pytest.raises(InvalidRequestError, match=r"logo\.png"):
         build_package(tmp_path)

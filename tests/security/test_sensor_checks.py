@@ -20,7 +20,7 @@ from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) -> None:
     config, worker = Mock(rng=SystemRandom()), Mock(instance_id="b")
     config.name, worker.name, config.keys.signer = "scheduler", "honest", None
-    wanted = {
+    requests = {
         at: SensorRequest(SensorCheck(type="file", location=at), "stage", None, None) for at in ("/small", "/large")
     }
     seen = SensorCheckResponse(
@@ -32,11 +32,11 @@ async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) 
         spy = await broker.subscribe([get_control_queue("spy", "#")], prefetch=9)
         own = await broker.subscribe([get_worker_control_queue("honest", "b")], prefetch=9)
         dispatching = EventProcessorLoop(Mock(), Mock(), broker, Mock(), config)
-        dispatching._in_flight.append(wanted)
-        requester = asyncio.create_task(dispatching._request_checks(worker, wanted))
+        dispatching._in_flight.append(requests)
+        requester = asyncio.create_task(dispatching._request_checks(worker, requests))
         (query,) = await own.receive(1)
         token = decode(query.kind, query.body, SensorCheckRequest).token
         await broker.publish(Message(CONTROL_EXCHANGE, f"sensor-results.honest.{token}", seen.KIND, encode(seen), "m"))
         await requester
-        assert [one.kind for one in await spy.receive(1)] == [seen.KIND]
+        assert [item.kind for item in await spy.receive(1)] == [seen.KIND]
     assert [*dispatching._results] == ["/small"]

@@ -17,11 +17,11 @@ def start_sensors(events_harness: EventsHarness, *paths: str, faults: int = 0) -
 def test_open_circuit_allows_check_of_sensor_without_failures() -> None:
     start_sensors(events_harness := EventsHarness(), "broken", faults=5)
     start_sensors(events_harness, "sound")
-    assert [one.location for one in events_harness.answer_sensor_checks("present")] == ["https://podaac/sound"]
+    assert [result.location for result in events_harness.answer_sensor_checks("present")] == ["https://podaac/sound"]
 
 
 def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:
-    start_sensors(events_harness := EventsHarness(), "broken", "mended", faults=3)
+    start_sensors(events_harness := EventsHarness(), "broken", "fixed", faults=3)
     assert not events_harness.answer_sensor_checks("down")
     events_harness.advance_and_settle(minutes=5)
     assert len(events_harness.answer_sensor_checks("down")) == 2

@@ -32,8 +32,8 @@ async def test_slow_anonymous_requests_do_not_block_webhooks() -> None:
     async with asyncio.TaskGroup() as tasks:
         slow = [tasks.create_task(guard(HOOK, silence.get, AsyncMock())) for _ in range(70)]
         await tasks.create_task(guard(HOOK, AsyncMock(side_effect=[PART, LAST]), AsyncMock()))
-        for one in slow:
-            one.cancel()
+        for item in slow:
+            item.cancel()
     app.assert_awaited_once()
 
 

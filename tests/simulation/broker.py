@@ -50,7 +50,7 @@ class SimBrokerServer:
         """Deliver one message from the attacker."""
         message = self.attacker.forge_message()
         if message is not None and self.up:
-            self.trace.add("stranger", "publish", message.kind, message.routing_key, len(message.body))
+            self.trace.add("attacker", "publish", message.kind, message.routing_key, len(message.body))
             self._push_unless_full(message)
 
     def push_later(self, message: Message, delay_s: float) -> None:
@@ -145,7 +145,11 @@ class SimBroker:
 
     def notify_queue_deleted(self, queue: str) -> bool:
         """Notify this connection's consumers of a queue that it was deleted, and return whether there are any."""
-        consumers = [one for one in self._subscriptions if any(queue == known.name for known in one.queues)]
+        consumers = [
+            subscription
+            for subscription in self._subscriptions
+            if any(queue == known.name for known in subscription.queues)
+        ]
         for subscription in consumers:
             if subscription.on_queue_lost is not None:
                 self._server.loop.call_soon(subscription.on_queue_lost, queue, context=self._context)

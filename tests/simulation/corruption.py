@@ -56,7 +56,7 @@ class RowCorruptor:
         original, corrupted = found.fetchone()[0], self._rng.choice(_CORRUPT_VALUES[column])
         self._before[run, n] = column, original, corrupted
         self.tasks.add((run, n))
-        self._trace.add("disk", "spoils", f"{run}/{n}", column)
+        self._trace.add("disk", "corrupts", f"{run}/{n}", column)
         self._replace(run, n, column, original, corrupted)
 
     def repair(self) -> None:

@@ -85,10 +85,10 @@ class ExecutionLog:
         self.active.setdefault(ref.task, []).append(execution)
         self.check(ref.task)
         same_key = [
-            one
+            item
             for some in self.active.values()
-            for one in some
-            if one.key == execution.key and self._is_subject_to_lease(one)
+            for item in some
+            if item.key == execution.key and self._is_subject_to_lease(item)
         ]
         if execution.key and len(same_key) > 1:
             self._loop.violate(f"two attempts of one key are at work: {same_key[0].ref} and {same_key[1].ref}")
@@ -134,8 +134,8 @@ class ExecutionLog:
             if execution.claimed and self._is_subject_to_lease(execution)
         ]
         if len(executing) > 1:
-            who = " and ".join(f"{execution.ref} on {execution.worker}" for execution in executing)
-            self._loop.violate(f"two claimed attempts of one task are at work: {who}")
+            executors = " and ".join(f"{execution.ref} on {execution.worker}" for execution in executing)
+            self._loop.violate(f"two claimed attempts of one task are at work: {executors}")
 
     def _check_lease(self, execution: Execution) -> None:
         """Check that an execution inside a worker ends with its lease, even if no other attempt has started."""
@@ -185,11 +185,11 @@ class TaskBehavior:
     @classmethod
     def draw(cls, rng: Random, dispatch: Dispatch) -> TaskBehavior:
         seconds = rng.choice((0.0, 0.02, 0.3, 0.3, 1.5, 1.5, 5.0, 14.0, 40.0, 40.0)) * rng.uniform(0.5, 1.0)
-        outcome = rng.choices(("well", "exit", "error", "hang", "wide"), (77, 10, 5, 5, 3))[0]
+        outcome = rng.choices(("success", "exit", "error", "hang", "wide"), (77, 10, 5, 5, 3))[0]
         if outcome == "wide" and dispatch.task_kind is TaskKind.JOB:
             outcome = "error"  # A job's exceptions never reach its worker.
         if outcome == "hang" and dispatch.timeout_s is None:
-            outcome = "well"
+            outcome = "success"
         if dispatch.body.get("checkpoint") and rng.random() < 0.4:
             seconds, outcome = seconds / 4, "saved"
         return cls(seconds if outcome != "hang" else 1e6, outcome, rng.choice((0.0, 0.0, 0.1, 2.0)))
@@ -327,7 +327,7 @@ class SimJobRunners:
         if job.ended is not None:
             return
         job.ended = reason
-        if reason == "well":
+        if reason == "success":
             job.output = self._executions.make_output(job.dispatch)
         self._executions.end(job.execution, reason)
         waiters, self._waiters = self._waiters, []
@@ -361,7 +361,7 @@ class SimJobExecutor:
                 await _await_uninterrupted(self._runners.wait(job))
             raise
         match job.ended:
-            case "well":
+            case "success":
                 return job.output
             case "exit":
                 raise TaskFailedError(FailureCause.EXIT, "it ended with code 3", exit_code=FAILING_EXIT)

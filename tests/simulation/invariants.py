@@ -181,7 +181,7 @@ class InvariantChecker:
             if output not in (MANUAL_OUTPUT, *self._executions.outputs.get(ref, ())):
                 self._violate(f"the output of {name} is {output}, which attempt {task.attempt} did not give")
         if task.state is TaskState.FAILED and task.cause == "lost" and json.loads(task.policy).get("on_lost") != "fail":
-            self._violate(f"the task {name} failed because its worker was lost; it should have been placed anew")
+            self._violate(f"the task {name} failed because its worker was lost; it should have been requeued")
         if task.state is TaskState.FAILED and task.cause == "cancelled":
             self._violate(f"the task {name} failed as cancelled, and nobody cancelled it")
 
@@ -199,14 +199,14 @@ class InvariantChecker:
             own = by_run[run]
             if state == "accepted" and len(own) < count:
                 continue  # The run is being expanded in chunks.
-            wanted = (
+            expected = (
                 len(own),
                 sum(task.state not in FINAL_TASK_STATES for task in own.values()),
                 sum(task.has_failed and not task.excused for task in own.values()),
                 sum(task.state in COUNTS_AS_CANCELLED for task in own.values()),
             )
-            if (count, unfinished, failed, cancelled) != wanted:
-                self._violate(f"the run {run} counts {(count, unfinished, failed, cancelled)}, its tasks {wanted}")
+            if (count, unfinished, failed, cancelled) != expected:
+                self._violate(f"the run {run} counts {(count, unfinished, failed, cancelled)}, its tasks {expected}")
             done = state in FINAL_RUN_STATES
             is_between = state == "accepted" or runs[run].rerun_pending
             if not is_between and (done != (unfinished == 0) or done != (finished_at is not None)):
@@ -370,7 +370,7 @@ class InvariantChecker:
 
     def list_pending_approvals(self) -> list[tuple[str, str]]:
         """Return the run and the name of each task that waits for approval."""
-        return [(one.run, one.name) for one in self._tasks.values() if one.wait_type == "approval"]
+        return [(task.run, task.name) for task in self._tasks.values() if task.wait_type == "approval"]
 
     def add_related_runs(self, runs: set[str]) -> set[str]:
         """Return these runs, their parent runs, and all child runs of either."""

@@ -44,7 +44,7 @@ class SimProcess:
         return self.name
 
 
-CURRENT_PROCESS: ContextVar[SimProcess | None] = ContextVar("life", default=None)
+CURRENT_PROCESS: ContextVar[SimProcess | None] = ContextVar("process", default=None)
 
 
 class InvariantViolation(BaseException):

@@ -221,7 +221,7 @@ def _disable_debounce() -> Sequence[Patch]:
 def _meet_every_window() -> Sequence[Patch]:
     """Evaluate a window of runs as if it had no members."""
     original = run_windows._decide_window
-    return [(run_windows, "_decide_window", lambda request, standing: original(request, {}))]
+    return [(run_windows, "_decide_window", lambda request, members: original(request, {}))]
 
 
 def _ignore_callbacks() -> Sequence[Patch]:
@@ -240,27 +240,27 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "grant-twice": _grant_twice,
     "apply-late-reports": _apply_late_reports,
     "skip-the-workers-fence": _skip_the_workers_fence,
-    "place-anew-too-early": _requeue_before_lease_ends,
+    "requeue-too-early": _requeue_before_lease_ends,
     "settle-before-the-commit": _settle_before_the_commit,
-    "keep-the-book-after-a-failure": _keep_state_after_failed_commit,
-    "finish-what-is-lost": _succeed_on_lease_expiry,
+    "keep-state-after-failed-commit": _keep_state_after_failed_commit,
+    "succeed-on-lease-expiry": _succeed_on_lease_expiry,
     "skip-the-schedulers-fence": _skip_the_schedulers_fence,
-    "believe-strangers": _accept_forged_reports,
+    "accept-forged-reports": _accept_forged_reports,
     "trust-every-row": _trust_every_row,
     "catch-exceptions-only": _catch_exceptions_only,
     "add-nothing": _add_nothing,
-    "ask-nobody": _skip_approvals,
+    "skip-approvals": _skip_approvals,
     "throttle-nothing": _throttle_nothing,
     "fail-at-checkpoints": _fail_at_checkpoints,
-    "grow-nothing": _disable_timeout_growth,
-    "pass-nothing-over": _ignore_skip_commands,
-    "let-all-lead": _disable_single_flight,
+    "disable-timeout-growth": _disable_timeout_growth,
+    "ignore-skip-commands": _ignore_skip_commands,
+    "disable-single-flight": _disable_single_flight,
     "wake-no-wait": _wake_no_wait,
     "drop-watched-events": _drop_watched_events,
-    "take-the-retracted": _consume_retracted_versions,
-    "wait-for-no-silence": _disable_debounce,
+    "consume-retracted-versions": _consume_retracted_versions,
+    "disable-debounce": _disable_debounce,
     "meet-every-window": _meet_every_window,
-    "hear-no-answer": _ignore_callbacks,
+    "ignore-callbacks": _ignore_callbacks,
 }
 
 

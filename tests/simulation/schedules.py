@@ -21,13 +21,15 @@ _NAME, _STEP, _OCCURRENCES = "default/timed", timedelta(seconds=9), 5
 _AFTER_THE_LAST = {"awaits": [{"workflow": "self", "runs": f"SECOND-{_STEP.seconds}", "skipped": "ok"}]}
 _FORBIDDEN_ROWS = {
     "a logical time has two runs": "runs WHERE origin NOT NULL GROUP BY logical_time HAVING count(*) > 1",
-    "a run has no fire": "runs WHERE origin NOT NULL AND id NOT IN (SELECT run FROM occurrences WHERE run NOT NULL)",
-    "a fire has lost its run": "occurrences WHERE run NOT NULL AND run NOT IN (SELECT id FROM runs)",
-    "a fire waits": "occurrences WHERE state = 'waiting'",
-    "a run goes on": "runs WHERE origin NOT NULL AND finished_at IS NULL",
-    "fires are missing": f"schedules WHERE (SELECT count(*) FROM occurrences WHERE origin = '') != {_OCCURRENCES}",
+    "a run has no occurrence": "runs WHERE origin NOT NULL AND id NOT IN (SELECT run FROM occurrences WHERE "
+    "run NOT NULL)",
+    "an occurrence has lost its run": "occurrences WHERE run NOT NULL AND run NOT IN (SELECT id FROM runs)",
+    "an occurrence is still waiting": "occurrences WHERE state = 'waiting'",
+    "a run has not finished": "runs WHERE origin NOT NULL AND finished_at IS NULL",
+    "occurrences are missing": "schedules WHERE (SELECT count(*) FROM occurrences WHERE origin = '') != "
+    f"{_OCCURRENCES}",
     "a backfill is not done": "backfills WHERE finished_at IS NULL OR started + existing != total",
-    "a stir is left": "schedule_refreshes",
+    "a schedule refresh is left": "schedule_refreshes",
     "a task has begun, and the run in its window did not succeed": f"""tasks t JOIN runs r ON r.id = t.run
         JOIN runs awaited ON awaited.logical_time = r.logical_time - {_STEP.seconds}e6
         WHERE t.spec LIKE '%SECOND-%' AND t.attempt > 0 AND awaited.state != 'succeeded'""",

@@ -74,9 +74,9 @@ class WorkflowSemanticsChecker:
             if subject == "change":
                 self._record_param_change(own[run], detail["params"]["p"])
             if subject in ("skip", "rescue") and last[run] == number and run not in self._corrupted:
-                wanted = TaskState.SUCCEEDED if subject == "rescue" or detail["succeeded"] else TaskState.SKIPPED
+                expected = TaskState.SUCCEEDED if subject == "rescue" or detail["succeeded"] else TaskState.SKIPPED
                 for task in map(own[run].__getitem__, names):
-                    if task.state is not wanted:
+                    if task.state is not expected:
                         self._violate(f"the task {run}/{task.name} is {task.state} after a {subject}")
         for run, name in self._named["add"]:
             # A run that waits for admission has no tasks yet, so only its definition can have the new one.
@@ -95,7 +95,7 @@ class WorkflowSemanticsChecker:
         """Check that no more tasks are active than the run, each group and each map allow."""
         top, active = self._get_definition(run.id), Counter[tuple[str, int | None]]()
         for task in own.values():
-            has_child = any(one.state not in FINAL_RUN_STATES for one in self._list_child_runs(task))
+            has_child = any(child.state not in FINAL_RUN_STATES for child in self._list_child_runs(task))
             if (task.state in IN_FLIGHT_STATES or has_child) and not task.is_item_reader:
                 task_spec = self._get_task_spec(task)
                 active["the run", top.get("max_parallel")] += 1
@@ -134,11 +134,13 @@ class WorkflowSemanticsChecker:
     def _check_children(self, name: str, task: TaskSnapshot) -> None:
         """Check that a task has at most one active child run, and that the task ends together with it."""
         children = self._list_child_runs(task)
-        active = [one.id for one in children if one.state not in FINAL_RUN_STATES]
+        active = [child.id for child in children if child.state not in FINAL_RUN_STATES]
         if len(children) > task.attempt or len(active) > (task.state is TaskState.DEFERRED):
             self._violate(f"the task {name} is {task.state} after {len(children)} runs, and {active} work for it")
         is_done = task.state is TaskState.SUCCEEDED and task.attempt and not self.is_marked_succeeded(task)
-        if is_done and json.loads(task.output)["run"] not in [one.id for one in children if one.state == "succeeded"]:
+        if is_done and json.loads(task.output)["run"] not in [
+            child.id for child in children if child.state == "succeeded"
+        ]:
             self._violate(f"the task {name} succeeded, and its run did not")
 
     def _check_added(
@@ -151,16 +153,16 @@ class WorkflowSemanticsChecker:
         ):
             # The cancellation came too late to stop the task, but the run no longer accepts new tasks.
             self._named["cancel"].add((task.run, task.name))
-        wanted = json.loads(task.output).get("tasks")
-        if wanted is None or (task.run, task.name) in self._named["cancel"]:
+        expected = json.loads(task.output).get("tasks")
+        if expected is None or (task.run, task.name) in self._named["cancel"]:
             return
         there = {
             one
             for one, task_spec in self._get_definition(task.run)["tasks"].items()
             if task_spec.get("generated_by") == task.name
         }
-        if wanted.keys() != there & own.keys():
-            self._violate(f"the task {name} added {sorted(wanted)}, and its run has {sorted(there & own.keys())}")
+        if expected.keys() != there & own.keys():
+            self._violate(f"the task {name} added {sorted(expected)}, and its run has {sorted(there & own.keys())}")
 
     def _check_abort(self, name: str, task: TaskSnapshot, abort_on: dict[str, Any]) -> None:
         """Check that an `abort_on` exit code ends the run in the configured state, without any retry."""
@@ -183,22 +185,22 @@ class WorkflowSemanticsChecker:
         task = self._tasks[dispatch.run, dispatch.n]
         if task.run in self._corrupted:
             return
-        task_spec, wanted = self._get_task_spec(task), dict[str, Any]()
+        task_spec, expected = self._get_task_spec(task), dict[str, Any]()
         actual = {**dispatch.body.get("args", {}), "timeout": dispatch.timeout_s}
         if "p" in actual and (task.run, task.n) in self._changed:
-            wanted["p"] = self._changed[task.run, task.n]
+            expected["p"] = self._changed[task.run, task.n]
         if "item" in actual:
             index = int(dispatch.task_name.partition("[")[2].partition("]")[0])
             each = task_spec["for_each"]
             over, batch = each["over"] if "over" in each else [*range(int(each["json_lines"]))], each.get("batch")
-            wanted["item"] = over[index * batch :][:batch] if batch else over[index]
+            expected["item"] = over[index * batch :][:batch] if batch else over[index]
         if "grow" in task_spec.get("retry", ()) and "repeat" not in task_spec and task.run not in self._reopened:
             late = [cause for cause, _ in self._list_attempts(task, dispatch.attempt)].count("timeout")
             first_s, max_s = (
                 int(text.removesuffix("s")) for text in (task_spec["timeout"], task_spec["retry"]["grow"]["max"])
             )
-            wanted["timeout"] = min(first_s * 2**late, max_s)
-        for subject, value in wanted.items():
+            expected["timeout"] = min(first_s * 2**late, max_s)
+        for subject, value in expected.items():
             if actual[subject] != value:
                 self._violate(f"the order of {dispatch.ref} has the {subject} {actual[subject]}; {value} is right")
 

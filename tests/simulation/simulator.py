@@ -395,11 +395,11 @@ class Simulator:
                 "outage",
                 "store",
                 "delete",
-                "lie",
+                "false-membership",
                 "load",
                 "drain",
-                "stranger",
-                "spoil",
+                "attacker",
+                "corrupt",
             ),
             (30, 15, 20, 8, 5, 5, 8, 9, 5, 5, 20, 2),
         )[0]
@@ -436,12 +436,12 @@ class Simulator:
                 self._store_outage(rng.choice((1.0, 10.0, 40.0)))
             case "delete" if self.deletes_queues:
                 self.broker_server.delete_some_queue()
-            case "lie":
+            case "false-membership":
                 self._run_in_background(self._publish_members(rng.random() < 0.5))
-            case "stranger":
+            case "attacker":
                 for _ in range(rng.randint(1, 5)):
                     self.broker_server.inject_forged_message()
-            case "spoil" if self.database.up:
+            case "corrupt" if self.database.up:
                 self.corruption.corrupt_one()
 
     def _run_in_background(self, background_job: Coroutine[Any, Any, None]) -> None:
@@ -535,7 +535,7 @@ class Simulator:
 
     def _stop_faults(self) -> None:
         """Stop injecting faults, and restore the store, the broker and all services."""
-        self.trace.add("world", "calms")
+        self.trace.add("faults", "end")
         self.faults.stop()
         self.load.clear()
         self.database.up = True
@@ -564,7 +564,7 @@ class Simulator:
         ]  # fmt: skip
         if not truth:
             lies = ("alive", "failed", "left", "leaving")
-            members = [MemberInfo(name=one.name, status=self.rng.choice(lies)) for one in members]
+            members = [MemberInfo(name=member.name, status=self.rng.choice(lies)) for member in members]
         body = MembershipUpdate(members=members, is_snapshot=True)
         message = Message(
             CONTROL_EXCHANGE, "member", body.KIND, encode(body), new_token(self.rng), durable=False, mandatory=False

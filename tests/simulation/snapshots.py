@@ -86,4 +86,4 @@ class TaskSnapshot:
 
 
 RUNS_QUERY = f"SELECT {', '.join(RunSnapshot._fields)} FROM runs"
-TASKS_QUERY = f"SELECT {', '.join(one.name for one in fields(TaskSnapshot))} FROM tasks"
+TASKS_QUERY = f"SELECT {', '.join(field.name for field in fields(TaskSnapshot))} FROM tasks"

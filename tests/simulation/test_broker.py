@@ -39,10 +39,10 @@ async def test_closing_subscription_ends_receive_while_connection_is_cut(
 ) -> None:
     broker = broker_server.connect(SimProcess("worker"))
     subscription = await broker.subscribe([JOBS], prefetch=1)
-    taking = asyncio.create_task(subscription.receive(1))
+    consuming = asyncio.create_task(subscription.receive(1))
     await asyncio.sleep(0)
     broker.cut(None)
     await asyncio.sleep(0)
     await subscription.close()
     with pytest.raises(BrokerUnavailableError, match="closed"):
-        await asyncio.wait_for(taking, 10)
+        await asyncio.wait_for(consuming, 10)

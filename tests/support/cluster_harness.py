@@ -138,16 +138,18 @@ class ClusterHarness:
 
     def kill(self, name: str) -> None:
         del self.workers[name]
-        self.running = [one for one in self.running if one.worker != name]
+        self.running = [attempt for attempt in self.running if attempt.worker != name]
 
     def send_heartbeats(self) -> None:
         self._last_heartbeat_s = self.now_s
-        beats = [
-            worker.heartbeat(*(one.grant for one in self.running if one.worker == name), **self.heartbeat_fields[name])
+        heartbeats = [
+            worker.heartbeat(
+                *(attempt.grant for attempt in self.running if attempt.worker == name), **self.heartbeat_fields[name]
+            )
             for name, worker in self.workers.items()
         ]
         for harness in self.schedulers:
-            self.deliver(harness, *beats)
+            self.deliver(harness, *heartbeats)
 
     def try_submit(
         self, tasks: Mapping[str, Any], owner: str = "me", top: Mapping[str, Any] | None = None, **request_fields: Any
@@ -174,7 +176,7 @@ class ClusterHarness:
         self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
 
     def list_starts(self, run: RunId) -> list[StartedAttempt]:
-        return [one for one in self.starts if one.dispatch.run == run]
+        return [start for start in self.starts if start.dispatch.run == run]
 
     def run_for(self, seconds: float, until: Callable[[], object] = bool) -> None:
         """Advance the simulated time by `seconds`, stopping early once `until` returns true."""
@@ -206,11 +208,14 @@ class ClusterHarness:
 
     def _finish_attempts(self) -> None:
         stopped = {stop.ref for worker in self.workers.values() for stop in worker.stops}
-        finished = [one for one in self.running if one.ends_s <= self.now_s or one.dispatch.ref in stopped]
-        self.running = [one for one in self.running if all(one is not other for other in finished)]
+        finished = [
+            attempt for attempt in self.running if attempt.ends_s <= self.now_s or attempt.dispatch.ref in stopped
+        ]
+        self.running = [attempt for attempt in self.running if all(attempt is not other for other in finished)]
         for harness in self.schedulers:
             self.deliver(
-                harness, *(self._report(one) for one in finished if get_run_shard(one.dispatch.run) in harness.epochs)
+                harness,
+                *(self._report(item) for item in finished if get_run_shard(item.dispatch.run) in harness.epochs),
             )
 
     def _report(self, attempt: StartedAttempt) -> ReportBatch:
@@ -222,9 +227,9 @@ class ClusterHarness:
     def _claim_dispatches(self) -> None:
         """Make the workers claim the dispatches for which they have free slots, highest priority first."""
         free = {name: worker.slots for name, worker in self.workers.items()}
-        for one in self.running:
-            free[one.worker] -= one.dispatch.slots
-        waiting, self.queued, taken = sorted(self.queued, key=lambda one: -one[1].priority), [], []
+        for attempt in self.running:
+            free[attempt.worker] -= attempt.dispatch.slots
+        waiting, self.queued, taken = sorted(self.queued, key=lambda item: -item[1].priority), [], []
         for queue, dispatch in waiting:
             eligible = [
                 name

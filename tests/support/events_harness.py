@@ -53,7 +53,9 @@ class _InProcessConnection(BlockingConnection):
 
     async def send(self, request: HttpRequest) -> Any:
         async def send() -> httpx.Response:
-            async with httpx.AsyncClient(transport=httpx.ASGITransport(_get_app()), base_url="http://mill") as client:
+            async with httpx.AsyncClient(
+                transport=httpx.ASGITransport(_get_app()), base_url="http://gateway"
+            ) as client:
                 return await client.request(request.method, request.full_path, **request.kwargs)
 
         _CurrentGateway.gateway = self._harness.gateway
@@ -134,14 +136,20 @@ class EventsHarness(SchedulesHarness):
 
     def list_in_flight(self, run: str | None = None) -> list[Dispatch]:
         held = {row.attempt_ref for row in self.engine.state.attempts.in_flight.values()}
-        return [*{one.ref: one for one in self.dispatches if one.ref in held and run in (None, one.run)}.values()]
+        return [
+            *{
+                dispatch.ref: dispatch
+                for dispatch in self.dispatches
+                if dispatch.ref in held and run in (None, dispatch.run)
+            }.values()
+        ]
 
     def finish_attempts(self, run: str | None = None, **report: Any) -> None:
         """Report the in-flight attempts as succeeded, or as failed if `report` includes a `cause`."""
         outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED
-        for one in self.list_in_flight(run):
-            worker = next(worker for worker in self.workers.values() if worker.kind == one.task_kind)
-            self.deliver(worker.report(one if one.token else self.grant(worker, one), outcome, **report))
+        for attempt in self.list_in_flight(run):
+            worker = next(worker for worker in self.workers.values() if worker.kind == attempt.task_kind)
+            self.deliver(worker.report(attempt if attempt.token else self.grant(worker, attempt), outcome, **report))
         self.settle()
 
     def send_command(self, run: RunId, action: CommandAction, **detail: Any) -> None:
@@ -161,11 +169,11 @@ class EventsHarness(SchedulesHarness):
         requests, self.event_processor.sensors.requests = self.event_processor.sensors.requests, {}
         run_sync(
             self.event_processor.handle_sensor_results(
-                {name: (one, SensorResult(state=state, **more)) for name, one in requests.items()}
+                {name: (request, SensorResult(state=state, **more)) for name, request in requests.items()}
             )
         )
         self.settle()
-        return [one.check for one in requests.values()]
+        return [request.check for request in requests.values()]
 
     def explain(self, run: RunId, task: str = "a") -> str:
         return str(self.client._send(HttpRequest("GET", f"/runs/{run}/tasks/{task}/explanation")))

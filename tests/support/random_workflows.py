@@ -68,7 +68,7 @@ def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, d
     task: dict[str, Any] = (
         {"workflow": "in"} if kind < 0.27 else call(args=_sample_fields(rng, 0.5, p="{{ params.p }}"))
     )
-    maps = [name for name, one in earlier.items() if "for_each" in one or _is_chained(one)]
+    maps = [name for name, item in earlier.items() if "for_each" in item or _is_chained(item)]
     if maps and rng.random() < 0.35:
         followed = rng.choice(maps)
         needs = [need for need in needs if need != followed and (isinstance(need, str) or need["task"] != followed)]

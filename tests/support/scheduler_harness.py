@@ -195,7 +195,10 @@ class FakeWorker:
             slots=self.slots,
             free=self.slots,
             state=state,
-            attempts=[HeldAttempt(run=one.run, n=one.n, attempt=one.attempt, token=one.token) for one in held],
+            attempts=[
+                HeldAttempt(run=attempt.run, n=attempt.n, attempt=attempt.attempt, token=attempt.token)
+                for attempt in held
+            ],
         )
         return message.model_copy(update=more)
 
@@ -506,7 +509,7 @@ def _check_in_flight(state: Any, rows: list[TaskRow]) -> None:
         assert row.state not in (TaskState.RUNNING, TaskState.UNREACHABLE) or row.instance_id is not None
     filled = {task_queue: slots for task_queue, slots in task_queues.items() if slots}
     assert {
-        task_queue: one.in_flight for task_queue, one in state.attempts.queue_loads.items() if one.in_flight
+        task_queue: item.in_flight for task_queue, item in state.attempts.queue_loads.items() if item.in_flight
     } == filled
     assert {worker: slots for worker, slots in state.attempts.used_slots.items() if slots} == used
     assert state.attempts.leases.keys() <= state.attempts.in_flight.keys()

@@ -84,8 +84,13 @@ class SchedulesHarness(SchedulerHarness):
     def finish_calls(self) -> None:
         """Make the in-flight calls succeed, and advance the clock by one second."""
         in_flight = {row.attempt_ref for row in self.engine.state.attempts.in_flight.values()}
-        dispatches = [one for one in self.dispatches if one.ref in in_flight]
-        self.deliver(*(self.worker.report(one if one.token else self.grant(self.worker, one)) for one in dispatches))
+        dispatches = [dispatch for dispatch in self.dispatches if dispatch.ref in in_flight]
+        self.deliver(
+            *(
+                self.worker.report(dispatch if dispatch.token else self.grant(self.worker, dispatch))
+                for dispatch in dispatches
+            )
+        )
         self.advance(seconds=1)
         self.settle()
 
@@ -95,6 +100,7 @@ class SchedulesHarness(SchedulerHarness):
     def format_history(self, time_format: str = "%H:%M") -> list[str]:
         """Format each occurrence as its logical time and its state, or the reason if it was skipped."""
         return [
-            f"{one.logical_time:{time_format}} {one.reason if one.state == 'skipped' else one.state}"
-            for one in self.list_occurrences()
+            f"{occurrence.logical_time:{time_format}} "
+            f"{occurrence.reason if occurrence.state == 'skipped' else occurrence.state}"
+            for occurrence in self.list_occurrences()
         ]

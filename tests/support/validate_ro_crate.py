@@ -40,7 +40,7 @@ def fake_request(_: object, method: str, url: str, *_more: Any, **_named: Any) -
 
 def validate_crate(directory: str, profile: str) -> list[str]:
     result = services.validate({"rocrate_uri": directory, "profile_identifier": profile, "no_cache": True})
-    return [str(one.message) for one in result.get_issues()]
+    return [str(issue.message) for issue in result.get_issues()]
 
 
 if __name__ == "__main__":

@@ -198,9 +198,9 @@ class FakeScheduler:
 
     async def next_heartbeat(self, condition: Callable[[Heartbeat], bool] = lambda _beat: True) -> Heartbeat:
         while True:
-            beat = await self.received[Heartbeat].get()
-            if condition(beat):
-                return beat
+            heartbeat = await self.received[Heartbeat].get()
+            if condition(heartbeat):
+                return heartbeat
 
     def has_no_message(self, kind: type[MessageBody]) -> bool:
         return self.received[kind].empty()
@@ -261,9 +261,9 @@ class FakeScheduler:
     async def stop(self, part: AttemptModel, reason: str) -> None:
         await self.send_reply(stops=[StopCommand(**_get_ref_fields(part), reason=reason)])  # type: ignore[arg-type]
 
-    async def extend(self, beat: Heartbeat) -> None:
-        attempts = [AttemptModel(**_get_ref_fields(held)) for held in beat.attempts]
-        await self.send_reply(extensions=[LeaseExtension(seq=beat.seq, attempts=attempts)])
+    async def extend(self, heartbeat: Heartbeat) -> None:
+        attempts = [AttemptModel(**_get_ref_fields(held)) for held in heartbeat.attempts]
+        await self.send_reply(extensions=[LeaseExtension(seq=heartbeat.seq, attempts=attempts)])
 
     async def request_heartbeats(self) -> None:
         await self._publish(
@@ -306,7 +306,9 @@ class WorkerHarness:
     async def __aenter__(self) -> Self:
         self.task = asyncio.create_task(self.service.run())
         await self.service.ready.wait()
-        await self.scheduler.next_heartbeat(lambda beat: beat.instance_id == self.service.identity.instance_id)
+        await self.scheduler.next_heartbeat(
+            lambda heartbeat: heartbeat.instance_id == self.service.identity.instance_id
+        )
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -83,8 +83,8 @@ import json, pathlib, sys
 path = pathlib.Path(__file__).with_name("containers.json")
 known = json.loads(path.read_text()) if path.exists() else {}
 words = sys.argv[1:]
-with path.with_name("said").open("a") as said:
-    print(*words, file=said)
+with path.with_name("calls").open("a") as calls:
+    print(*words, file=calls)
 match words:
     case ["compose", "ps", "-q", "-a", "job"]:
         print("\\n".join(known))

@@ -13,7 +13,7 @@ from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.site import SiteLayout
 from warrener_services.job_submission.cache_attempts import CacheAttemptRunner
 
-MAKER, READER = RunId("01h8xk2m01h8xk2m"), RunId("01h8xk2m01h8xk2n")
+PRODUCER, READER = RunId("01h8xk2m01h8xk2m"), RunId("01h8xk2m01h8xk2n")
 
 
 def make_dispatch(run: RunId, attempt: int, /, **background_job: Any) -> Any:
@@ -25,15 +25,15 @@ async def test_files_replaced_by_rerun_are_cache_miss(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     runner, made, read = (
         CacheAttemptRunner(site),
-        site.get_run_dir(MAKER, "default"),
+        site.get_run_dir(PRODUCER, "default"),
         site.get_run_dir(READER, "default"),
     )
     for directory in (made, read):
         directory.mkdir(parents=True, exist_ok=True)
     for attempt in (1, 2):
         (made / "out").write_text(f"of attempt {attempt}")
-        await runner.record_output_digest(make_dispatch(MAKER, attempt), ["out"])
+        await runner.record_output_digest(make_dispatch(PRODUCER, attempt), ["out"])
     with pytest.raises(TaskFailedError, match="missing or have changed"):
-        await runner.run(make_dispatch(READER, 1, fetch=["out"], run=MAKER, n=0, attempt=1))
-    await runner.run(make_dispatch(READER, 2, fetch=["out"], run=MAKER, n=0, attempt=2))
+        await runner.run(make_dispatch(READER, 1, fetch=["out"], run=PRODUCER, n=0, attempt=1))
+    await runner.run(make_dispatch(READER, 2, fetch=["out"], run=PRODUCER, n=0, attempt=2))
     assert (read / "out").read_text() == "of attempt 2"

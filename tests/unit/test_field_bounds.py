@@ -44,7 +44,7 @@ def walk_schema(
     core_schema: CoreSchema, path: str, known: Mapping[str, CoreSchema]
 ) -> Iterator[tuple[str, CoreSchema]]:
     """Yield the path and the core schema of every node in a model's schema."""
-    known = {**known, **{one["ref"]: one for one in core_schema.get("definitions", ())}}
+    known = {**known, **{item["ref"]: item for item in core_schema.get("definitions", ())}}
     if core_schema["type"] == "definition-ref":
         core_schema = known[core_schema["schema_ref"]]
     if core_schema["type"] == "function-wrap" and core_schema["function"]["function"] is field_types._validate_datetime:

@@ -32,15 +32,17 @@ def classes() -> Iterator[Any]:
     for package in (scheduling, base, rows, messages):
         names = [found.name for found in iter_modules(getattr(package, "__path__", []), f"{package.__name__}.")]
         for name in (package.__name__, *names):
-            yield from (one for one in vars(import_module(name)).values() if getattr(one, "__module__", "") == name)
+            yield from (
+                value for value in vars(import_module(name)).values() if getattr(value, "__module__", "") == name
+            )
 
 
 def test_only_listed_dataclasses_are_mutable() -> None:
-    changing = {one.__name__ for one in classes() if is_dataclass(one) and not one.__dataclass_params__.frozen}
+    changing = {cls.__name__ for cls in classes() if is_dataclass(cls) and not cls.__dataclass_params__.frozen}
     assert changing == MUTABLE_CLASSES
 
 
 def test_all_messages_are_immutable() -> None:
-    found = [one for one in classes() if isinstance(one, type) and issubclass(one, MessageModel)]
+    found = [cls for cls in classes() if isinstance(cls, type) and issubclass(cls, MessageModel)]
     assert len(found) > 20
-    assert [one for one in found if not one.model_config.get("frozen")] == []
+    assert [item for item in found if not item.model_config.get("frozen")] == []

@@ -12,7 +12,7 @@ import pytest
 from warrener.runtime.gc_tuning import GC_THRESHOLDS
 
 SERVICES = ("warrener_services.scheduler", "warrener_services.gateway", "warrener_services.job_submission")
-NEEDLESS = ("alembic", "pydantic_settings", "sqlalchemy.orm", "typer")
+UNNEEDED = ("alembic", "pydantic_settings", "sqlalchemy.orm", "typer")
 
 
 def printed_by(code: str) -> str:
@@ -22,7 +22,7 @@ def printed_by(code: str) -> str:
 
 @pytest.mark.parametrize("program", SERVICES)
 def test_service_does_not_import_unneeded_packages(program: str) -> None:
-    script = f"import sys, {program}.__main__; print([name for name in {NEEDLESS} if name in sys.modules])"
+    script = f"import sys, {program}.__main__; print([name for name in {UNNEEDED} if name in sys.modules])"
     assert printed_by(script) == "[]"
 
 

@@ -45,7 +45,7 @@ def build_in_texts_condition(
 ) -> tuple[ColumnElement[bool], dict[str, Any]]:
     """Return a condition that a column equals one of any number of strings, together with its parameters."""
     bound = build_text_parameter(connection.dialect.name)
-    return column_.in_(select(bound.table.c.text)), bound.bind((one,) for one in values)
+    return column_.in_(select(bound.table.c.text)), bound.bind((value,) for value in values)
 
 
 def _build_unnest_table(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:

@@ -63,7 +63,7 @@ async def inject_clock_skew(campaign: Campaign) -> None:
 
 def _begin_trial(campaign: Campaign, host: VirtualHost, *, restart: bool) -> int:
     ahead_s = campaign.rng.choice(_OFFSETS_S if restart else _STEPS_S)
-    trial = campaign.begin_trial("clock", host.name, ahead_s=ahead_s, anew=restart)
+    trial = campaign.begin_trial("clock", host.name, ahead_s=ahead_s, restarted=restart)
     _set_clock_offset(campaign.installation.directory, host.name, ahead_s)
     return trial
 
@@ -87,7 +87,7 @@ async def _check_no_requeues(campaign: Campaign, steady: set[str]) -> None:
             host = where.get((row["run"], row["name"], attempt))
             if host in steady:
                 campaign.record_violation(
-                    f"{row['run']}/{row['name']}/{attempt} was requeued although {host} was healthy", "doubled"
+                    f"{row['run']}/{row['name']}/{attempt} was requeued although {host} was healthy", "duplicated"
                 )
 
 

@@ -124,7 +124,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
                 started = await start_attempt(target, site, 0)
                 if number % _COPY_EVERY == 0:
                     await LocalCommandRunner(site.env).run(connection.calls[-1])
-                    self.count("copies_by_hand")
+                    self.count("manual_copies")
                 end = await wait_and_record_end(target, site, started)
         except TimeoutError:
             self.record_violation(f"{run}: not finished after {_END_TIMEOUT_S:g} s", "lost")
@@ -173,9 +173,9 @@ class _SubmissionFaultCampaign(FailoverCampaign):
             worker_group.is_standby(n) for n in range(site, worker_group.size, worker_group.sites) if n != active_worker
         ):
             return False  # The previous cut caused a failover, so no standby worker is left for another one.
-        phase = "running" if any((one / "owner").exists() for one in attempts) else "submitting"
+        phase = "running" if any((attempt / "owner").exists() for attempt in attempts) else "submitting"
         number = self.begin_trial(fault, f"host-{active_worker}", run=run, phase=phase)
-        await (self._kill(site, active_worker) if fault == "keeper_kills" else self._cut(active_worker))
+        await (self._kill(site, active_worker) if fault == "active_worker_kills" else self._cut(active_worker))
         self.count(fault, f"{fault}_while_{phase}")
         async with asyncio.timeout(_END_TIMEOUT_S):
             while _list_open_attempts(site_dir, run):
@@ -215,19 +215,19 @@ class _SubmissionFaultCampaign(FailoverCampaign):
 
 
 def _list_open_attempts(site_dir: Path, run: str) -> list[Path]:
-    return [one for one in site_dir.glob(f"attempts/{run}-*") if not (one / "exit.json").exists()]
+    return [path for path in site_dir.glob(f"attempts/{run}-*") if not (path / "exit.json").exists()]
 
 
 async def _run_failover_faults(directory: Path, history: HistoryLog, rng: Random, cuts: int) -> None:
     slurm, sites = SlurmServer(directory / "slurm", cpus=64), min(_MAX_FAILOVER_SITES, 3 * cuts)
-    faults = iter(("keeper_kills", "keeper_kills", "ssh_cuts") * cuts)
+    faults = iter(("active_worker_kills", "active_worker_kills", "ssh_cuts") * cuts)
     async with run_server(slurm), FailoverGroup(directory, 2 * sites, slurm, sites) as worker_group:
         faults_campaign = _SubmissionFaultCampaign(history=history, group=worker_group, rng=rng)
         await asyncio.gather(*map(faults_campaign.wait_for_standby, range(sites)))
         await asyncio.gather(*(faults_campaign.run_at_site(site, faults) for site in range(sites)))
         await faults_campaign.audit(worker_group.fleet, _END_TIMEOUT_S)
     for message in find_repeated_tasks(history.path):
-        faults_campaign.record_violation(message, "doubled")
+        faults_campaign.record_violation(message, "duplicated")
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:

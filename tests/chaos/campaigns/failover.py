@@ -39,7 +39,7 @@ MINUTES = 30.0
 NAME = "hpc"
 LEASE_S = 6.0
 _UNSHARE_PREFIX = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
-_PATH = os.pathsep.join(str(Path(__file__).parents[3] / one) for one in ("", "common", "services", "plugins"))
+_PATH = os.pathsep.join(str(Path(__file__).parents[3] / item) for item in ("", "common", "services", "plugins"))
 _RECONNECT_TIMEOUT_S = 100.0
 """After repeated disconnections, a worker reconnects only once per minute. Only then does it learn that it must exit.
 """
@@ -96,7 +96,7 @@ class FailoverGroup:
 
     def start(self, n: int) -> None:
         """Start worker `n` unless it is already running."""
-        name = f"keeper@{n}"
+        name = f"candidate@{n}"
         if self.fleet.was_started(name) and self.fleet.is_running(name):
             return
         self.fleet.run(
@@ -109,21 +109,21 @@ class FailoverGroup:
 
     def kill(self, n: int, *, wipe_disk: bool = False) -> None:
         """Send SIGKILL to worker `n`. With `wipe_disk`, also delete its spool."""
-        self.fleet.kill(f"keeper@{n}")
+        self.fleet.kill(f"candidate@{n}")
         if wipe_disk:
             shutil.rmtree(self.fleet.state / "site" / "spool" / self.get_worker_name(n), ignore_errors=True)
 
     def freeze(self, n: int) -> None:
-        self.fleet.signal(f"keeper@{n}", signal.SIGSTOP)
+        self.fleet.signal(f"candidate@{n}", signal.SIGSTOP)
 
     def thaw(self, n: int) -> None:
-        self.fleet.signal(f"keeper@{n}", signal.SIGCONT)
+        self.fleet.signal(f"candidate@{n}", signal.SIGCONT)
 
     def has_ended(self, n: int) -> bool:
-        return not self.fleet.is_running(f"keeper@{n}")
+        return not self.fleet.is_running(f"candidate@{n}")
 
     def read_log(self, n: int) -> str:
-        return self.fleet.read_log(f"keeper@{n}")
+        return self.fleet.read_log(f"candidate@{n}")
 
     def read_heartbeat(self, site: int = 0) -> dict[str, Any]:
         """Return the last heartbeat that the site's active worker wrote, or an empty dict if there is none."""
@@ -241,7 +241,7 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
         campaign = FailoverCampaign(history=history, group=worker_group, rng=Random(options.seed))
         await campaign.run_trials(options.trials or (5 if options.short else 200), _END_TIMEOUT_S)
         for message in find_repeated_tasks(history.path):
-            campaign.record_violation(message, "doubled")
+            campaign.record_violation(message, "duplicated")
     history.append("ended", faults=campaign.trial_count, seconds=round(time.monotonic() - begun, 1))
     report = check_history(history.path)
     if not report.failures:

@@ -33,7 +33,7 @@ class _MembershipObserver:
     failure_counts: dict[str, int] = field(default_factory=dict)
 
     def handle_message(self, message: AbstractIncomingMessage) -> None:
-        if message.type != MembershipUpdate.KIND or message.message_id == "a-lie":
+        if message.type != MembershipUpdate.KIND or message.message_id == "false-report":
             return
         for member in decode(MembershipUpdate.KIND, message.body, MembershipUpdate).members:
             if member.status in ("failed", "left") and self.status.get(member.name) == "alive":
@@ -41,7 +41,7 @@ class _MembershipObserver:
             self.status[member.name] = member.status
 
     async def publish_forged(self, body: MembershipUpdate) -> None:
-        message = aio_pika.Message(encode(body), type=MembershipUpdate.KIND, message_id="a-lie")
+        message = aio_pika.Message(encode(body), type=MembershipUpdate.KIND, message_id="false-report")
         await self.exchange.publish(message, "member", mandatory=False)
 
 
@@ -161,7 +161,7 @@ async def _observe_membership(campaign: Campaign) -> AsyncIterator[_MembershipOb
     async with connection:
         channel = await connection.channel(on_return_raises=False)
         observer = _MembershipObserver(await channel.get_exchange(CONTROL_EXCHANGE, ensure=False))
-        queue = await channel.declare_queue("chaos-rumours", exclusive=True)
+        queue = await channel.declare_queue("chaos-membership", exclusive=True)
         await queue.bind(CONTROL_EXCHANGE, "member")
 
         async def on_message(message: AbstractIncomingMessage) -> None:

@@ -74,10 +74,10 @@ async def _choose_victims(campaign: Campaign, count: int) -> Sequence[VirtualHos
         held = [(host, [attempt for _, _, attempt in await _list_attempts_on(campaign, host)]) for host in worker_hosts]
         return [host for host, attempts in held if attempts and max(attempts) < _SPARED_FROM]
 
-    async def enough() -> bool:
+    async def has_enough() -> bool:
         return len(await busy()) >= count
 
-    await campaign.time_until(enough, within_s=30)
+    await campaign.time_until(has_enough, within_s=30)
     found = await busy() or await _wait_for_busy_host(campaign, busy)
     return campaign.rng.sample(found, min(count, len(found)))
 
@@ -87,10 +87,10 @@ async def _wait_for_busy_host(
 ) -> list[VirtualHost]:
     """Wait longer for any busy host, because a host that has failed often gets no work for a while."""
 
-    async def anybody() -> bool:
+    async def has_any() -> bool:
         return bool(await busy())
 
-    if await campaign.time_until(anybody, within_s=120) is None:
+    if await campaign.time_until(has_any, within_s=120) is None:
         raise SystemExit(f"no host is receiving work any more; see the logs in {campaign.installation.directory}")
     return await busy()
 
@@ -117,10 +117,10 @@ async def _wait_for_requeues(campaign: Campaign, failures: Sequence[_HostFailure
     """Poll until every attempt that the failed hosts held has restarted elsewhere, or until the timeout."""
     ends_s = now_s() + MAX_REQUEUE_S + 10
 
-    def open_ones() -> bool:
+    def list_open() -> bool:
         return any(len(failure.requeued_s) < len(failure.held) for failure in failures)
 
-    while open_ones() and now_s() < ends_s:
+    while list_open() and now_s() < ends_s:
         rows = (
             await campaign.inspector.fetch_rows("SELECT run, name, attempt, state FROM tasks WHERE name = 'long'") or []
         )
@@ -133,8 +133,10 @@ async def _wait_for_requeues(campaign: Campaign, failures: Sequence[_HostFailure
 
 def _update_failure(campaign: Campaign, failure: _HostFailure, states: dict[tuple[str, str, int], str]) -> None:
     # Ignore attempts that finished just as the host failed.
-    failure.held = [one for one in failure.held if states.get(one) != "succeeded"]
-    if failure.detected_s is None and any(states.get(one, "gone") in ("unreachable", "gone") for one in failure.held):
+    failure.held = [attempt for attempt in failure.held if states.get(attempt) != "succeeded"]
+    if failure.detected_s is None and any(
+        states.get(attempt, "gone") in ("unreachable", "gone") for attempt in failure.held
+    ):
         failure.detected_s = now_s() - failure.at_s
     held = {(run, task): attempt for run, task, attempt in failure.held}
     for line in campaign.history.list_starts_since(failure.at_s):

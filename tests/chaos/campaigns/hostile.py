@@ -27,16 +27,16 @@ _SCRIPT_PREFIX = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own
 def _make_file_replacing_script(put: str) -> str:
     """Return a script that runs the command `put` to replace every file that the job knows about or can find."""
     files = "* output.json log.1 stop exit.json"
-    spoil = f'for file in {files}; do rm -rf "$file"; {put}; done'
-    return f'for folder in $own "$(dirname "$WARRENER_OUTPUT")"; do cd -P "$folder" && {spoil}; done; sleep 1'
+    command = f'for file in {files}; do rm -rf "$file"; {put}; done'
+    return f'for directory in $own "$(dirname "$WARRENER_OUTPUT")"; do cd -P "$directory" && {command}; done; sleep 1'
 
 
 _JOBS = {
     "fifos": _make_file_replacing_script('mkfifo "$file"'),
-    "folders": _make_file_replacing_script('mkdir -p "$file/x"'),
+    "directories": _make_file_replacing_script('mkdir -p "$file/x"'),
     "endless links": _make_file_replacing_script('ln -s /dev/zero "$file"'),
     "huge sparse files": _make_file_replacing_script('truncate -s 4T "$file"'),
-    "no folder": 'rm -rf "$(readlink $own)" "$(dirname "$WARRENER_OUTPUT")"; sleep 1',
+    "no directory": 'rm -rf "$(readlink $own)" "$(dirname "$WARRENER_OUTPUT")"; sleep 1',
     "a fifo as output": 'rm -f "$WARRENER_OUTPUT"; mkfifo "$WARRENER_OUTPUT"',
     "a flood": "yes 'all work and no play' | head -c 300M",
     "escapes": r"i=0; while [ $i -lt 4000 ]; do printf '\033]0;x\033P\033['; i=$((i+1)); done; exit 3",
@@ -53,13 +53,13 @@ _NOBODY = "0" * 16
 
 async def inject_hostile_jobs(campaign: Campaign) -> None:
     """Run hostile jobs and send forged messages while the normal load continues."""
-    wanted = list(islice(cycle(JOBS), campaign.get_trial_count(66, len(JOBS))))
+    jobs = list(islice(cycle(JOBS), campaign.get_trial_count(66, len(JOBS))))
     marks = campaign.installation.directory / "found"
     marks.mkdir()
     async with asyncio.TaskGroup() as tasks:
         forging = tasks.create_task(_send_forged_messages(campaign))
         async with open_load_clients(campaign.installation.settings, "mallory", campaign.rng) as load_clients:
-            for number, name in enumerate(wanted):
+            for number, name in enumerate(jobs):
                 trial = campaign.begin_trial(name, "jobs")
                 job = {"shell": JOBS[name], "env": {"FOUND": str(marks / str(number))}}
                 workflow = {"workflow": "hostile", "tasks": {"a": {"job": job, "timeout": "20s"}}}
@@ -74,7 +74,7 @@ async def inject_hostile_jobs(campaign: Campaign) -> None:
         forging.cancel()
     ended_s = await campaign.time_until(lambda: _have_all_ended(campaign), within_s=120)
     campaign.record_metric("hostile jobs finished after, s", ended_s, target="the last job")
-    for number, name in enumerate(wanted):
+    for number, name in enumerate(jobs):
         if not (marks / str(number)).exists():
             campaign.record_violation(
                 f"hostile-{number} ({name}) did not find its attempt directory, so it attacked nothing"
@@ -115,15 +115,15 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
     messages: list[tuple[str, str, str, dict[str, object]]] = []
     for row in running or []:
         ref = {"run": row["run"], "n": row["n"], "attempt": row["attempt"]}
-        who = {"worker": row["worker"], "instance_id": row["instance_id"]}
+        identity = {"worker": row["worker"], "instance_id": row["instance_id"]}
         report = {**ref, "token": _FORGED, "outcome": "failed", "cause": "exit", "message": "\x1b]" * 4_000}
         messages += [
-            (REPORTS_EXCHANGE, str(row["shard"]), "reports/1", {**who, "reports": [report]}),
+            (REPORTS_EXCHANGE, str(row["shard"]), "reports/1", {**identity, "reports": [report]}),
             (
                 REPORTS_EXCHANGE,
                 f"worker-replies.{row['worker']}",
                 "scheduler-reply/1",
-                {**who, "stops": [{**ref, "reason": "cancelled"}]},
+                {**identity, "stops": [{**ref, "reason": "cancelled"}]},
             ),
             (
                 REPORTS_EXCHANGE,
@@ -132,7 +132,7 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
                 {"worker": "ghost", "instance_id": row["instance_id"], "site": "here", "claims": [{**ref, "seq": 1}]},
             ),
         ]
-    ghost: dict[str, object] = {
+    unknown_worker: dict[str, object] = {
         "worker": f"ghost-{rng.randrange(10_000)}",
         "instance_id": _NOBODY,
         "seq": 1,
@@ -149,7 +149,10 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
         "text": "\x1b]" * 500,
         "at": "0001-01-01T00:00:00+23:59",
     }
-    messages += [(CONTROL_EXCHANGE, "heartbeat", "heartbeat/1", ghost), (REPORTS_EXCHANGE, "alerts", "alert/1", alert)]
+    messages += [
+        (CONTROL_EXCHANGE, "heartbeat", "heartbeat/1", unknown_worker),
+        (REPORTS_EXCHANGE, "alerts", "alert/1", alert),
+    ]
     messages.append(
         (DEAD_LETTER_EXCHANGE, "", "dispatches/1", {"kind": "dispatches/1", "issued_at": datetime.now(UTC).isoformat()})
     )

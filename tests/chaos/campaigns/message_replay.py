@@ -32,7 +32,7 @@ class _CapturedMessage:
 async def replay_messages(campaign: Campaign) -> None:
     """Capture the messages on all exchanges, and publish them again repeatedly."""
     installation, rng = campaign.installation, campaign.rng
-    wanted, sent = campaign.get_trial_count(100_000, 3_000), 0
+    count, sent = campaign.get_trial_count(100_000, 3_000), 0
     signer = read_keys(installation.keys).signer
     captured: list[_CapturedMessage] = []
     connection = await aio_pika.connect(installation.rabbitmq.url)
@@ -43,15 +43,15 @@ async def replay_messages(campaign: Campaign) -> None:
             for name in (DISPATCH_EXCHANGE, REPORTS_EXCHANGE, CONTROL_EXCHANGE)
         }
         await _capture_messages(campaign, channel, captured)
-        while sent < wanted:
+        while sent < count:
             await asyncio.sleep(_PAUSE_S)
             if len(captured) < _BATCH // 2:
                 continue
             fresh, old = captured[-_BATCH:], captured[:-_BATCH] or captured
             some = [rng.choice(fresh if rng.random() < 0.4 else old) for _ in range(_BATCH)]
-            dated = [_backdate(one, signer) if rng.random() < 0.3 else one for one in some]
+            dated = [_backdate(item, signer) if rng.random() < 0.3 else item for item in some]
             await asyncio.gather(
-                *(exchanges[one.exchange].publish(one.message, one.routing_key, mandatory=False) for one in dated)
+                *(exchanges[item.exchange].publish(item.message, item.routing_key, mandatory=False) for item in dated)
             )
             sent += len(dated)
             del captured[: max(0, len(captured) - _MAX_CAPTURED)]

@@ -53,7 +53,7 @@ def _fill_disk(directory: Path) -> None:
 def mount_small_disks(directory: Path) -> None:
     """Give each of the first two worker hosts its own small disk. This is called before anything starts."""
     for number in (1, 2):
-        state = directory / "hosts" / f"meadow-{number}"
+        state = directory / "hosts" / f"node-{number}"
         state.mkdir(parents=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SMALL_DISK_BYTES}", "small", str(state)], check=True)
 

@@ -26,8 +26,8 @@ _DELETE_ALL = '[rabbit_amqqueue:delete(Q, false, false, <<"chaos">>) || Q <- rab
 
 async def inject_broker_faults(campaign: Campaign) -> None:
     """Inject a broker fault every few seconds while many thousands of tasks pass through the broker."""
-    wanted = campaign.get_trial_count(100_000, 4_000)
-    async with _submit_bulk_load(campaign, wanted) as volume:
+    count = campaign.get_trial_count(100_000, 4_000)
+    async with _submit_bulk_load(campaign, count) as volume:
         number = 0
         while not volume.done() or number < len(BROKER_FAULTS):
             await asyncio.sleep(campaign.rng.uniform(1, 4))
@@ -41,7 +41,7 @@ async def inject_broker_faults(campaign: Campaign) -> None:
                     f"{fault.__name__.strip('_')}: recovered, s", took_s, target=kind, limit=MAX_RECOVERY_S
                 )
             campaign.end_trial(fault.__name__.strip("_"), "broker", trial, trials=0)
-    campaign.end_trial("tasks during broker faults", "broker", 0, trials=wanted)
+    campaign.end_trial("tasks during broker faults", "broker", 0, trials=count)
 
 
 @asynccontextmanager
@@ -98,13 +98,13 @@ BROKER_FAULTS: list[Callable[[Campaign], Awaitable[float]]] = [_kill, _freeze, _
 
 async def inject_broker_data_loss(campaign: Campaign) -> None:
     """Wipe a broker that holds thousands of dispatches, and measure the time until all those tasks have finished."""
-    installation, wanted = campaign.installation, campaign.get_trial_count(10_000, 1_000)
+    installation, target_count = campaign.installation, campaign.get_trial_count(10_000, 1_000)
     async with campaign.traffic.submit_in_background(campaign.load.generate_uniform("calls"), rate=10):
         await campaign.warm_up("call")
     await campaign.inspector.wait_for_all_runs()
     gate = installation.directory / "gate"
     async with asyncio.TaskGroup() as tasks:
-        for _ in range(0, wanted, _TASKS):
+        for _ in range(0, target_count, _TASKS):
             tasks.create_task(campaign.traffic.submit(campaign.load.make_large(_TASKS, gate=gate)))
     workers = [name for name in installation.processes if name.startswith("call-")]
     for name in workers:  # The scheduler keeps dispatching to the workers until it notices that they are dead.
@@ -112,23 +112,23 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
     gate.touch()
 
     async def are_dispatched() -> bool:
-        return await _count_tasks(campaign, "state = 'dispatched'") >= wanted
+        return await _count_tasks(campaign, "state = 'dispatched'") >= target_count
 
     async def none_open() -> bool:
         return await _count_tasks(campaign, "finished_at IS NULL") == 0
 
     if await campaign.time_until(are_dispatched, within_s=30) is None:
         count = await _count_tasks(campaign, "state = 'dispatched'")
-        campaign.record_violation(f"only {count} of {wanted} tasks were dispatched before the broker was wiped")
-    trial = campaign.begin_trial("wipe", "broker", orders=wanted)
+        campaign.record_violation(f"only {count} of {target_count} tasks were dispatched before the broker was wiped")
+    trial = campaign.begin_trial("wipe", "broker", dispatches=target_count)
     back_s = await _wipe(campaign)
     for name in workers:
         await asyncio.to_thread(installation.restart, name)
     rebuilt_s = None if await campaign.time_until(none_open, within_s=150) is None else now_s() - back_s
     campaign.record_metric(
-        "all tasks redispatched and done, s", rebuilt_s, target=f"{wanted} tasks", limit=MAX_REBUILD_S
+        "all tasks redispatched and done, s", rebuilt_s, target=f"{target_count} tasks", limit=MAX_REBUILD_S
     )
-    campaign.end_trial("wipe", "broker", trial, trials=wanted)
+    campaign.end_trial("wipe", "broker", trial, trials=target_count)
 
 
 async def _count_tasks(campaign: Campaign, condition: str) -> int:

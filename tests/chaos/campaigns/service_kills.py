@@ -47,7 +47,7 @@ async def kill_and_restart(
     restarted_s = now_s()
     await asyncio.to_thread(installation.restart, name)
     if name.startswith("job-"):
-        campaign.history.append("again", target=name, host=name.partition("-")[2])
+        campaign.history.append("restarted", target=name, host=name.partition("-")[2])
     took_s = await _time_recovery(campaign, name, is_recovered, restarted_s, 120 if limit_s is None else 30)
     campaign.record_metric("restart to new work, s", took_s, target=name, limit=limit_s)
     campaign.end_trial("kill", name, trial)

@@ -66,7 +66,7 @@ class _SharedResourceCampaign(SubmittingCampaign):
             await asyncio.sleep(self.rng.uniform(0, 2))
             await self._inject_fault()
         await self.audit(self.fleet, _END_TIMEOUT_S)
-        if taken := [one.name for one in await client.list_limits() if one.used]:
+        if taken := [limit.name for limit in await client.list_limits() if limit.used]:
             self.record_violation(f"the limits {taken} are still in use after the campaign", "stuck")
 
     async def _inject_fault(self) -> None:

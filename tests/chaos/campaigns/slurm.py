@@ -118,12 +118,12 @@ def _run_worker_instance(site: BatchSite, seed: str, cancels: frozenset[int]) ->
             await target.kill(started, "cancelled")
         await wait_and_record_end(target, site, started)
 
-    async def all_of_them() -> None:
+    async def have_all_started() -> None:
         target = site.make_target(_LossyCommandRunner(site.env, rng))
         await asyncio.gather(*(one(target, n) for n in range(len(site.lengths_s))))
 
     configure_logs("error")
-    asyncio.run(all_of_them())
+    asyncio.run(have_all_started())
 
 
 async def start_attempt(target: BatchTarget, site: BatchSite, n: int) -> JobHandle:
@@ -139,7 +139,7 @@ async def wait_and_record_end(target: BatchTarget, site: BatchSite, started: Job
     """Wait for an attempt to end, and record its result in the history."""
     while isinstance(state := (await target.poll([started], 5))[started.ref], JobActive | JobStatusUnknown):
         pass
-    append_entry(site.history, "told", run=site.run, task=started.ref.n, said=_describe_end(state))
+    append_entry(site.history, "reported", run=site.run, task=started.ref.n, state=_describe_end(state))
     return state
 
 
@@ -166,7 +166,7 @@ class _SlurmCampaign(TrialRecorder):
         site.directory.mkdir(parents=True)
         self.sites.append(site)
         number, controller_kills = (
-            self.begin_trial("lives", run, cancels=sorted(cancels), by_hand=cancelled_manually),
+            self.begin_trial("jobs", run, cancels=sorted(cancels), manual=cancelled_manually),
             self.controller_kills,
         )
         operators = [asyncio.create_task(self._submit_again(site, rng))] if rng.random() < 0.5 else []
@@ -187,7 +187,7 @@ class _SlurmCampaign(TrialRecorder):
         finally:
             for operator in operators:
                 operator.cancel()
-        self.end_trial("lives", run, number)
+        self.end_trial("jobs", run, number)
 
     async def _run_worker_instances(self, site: BatchSite, rng: Random, cancels: frozenset[int]) -> None:
         """Start worker instances, which may overlap in time, and kill each at a random moment."""
@@ -208,9 +208,9 @@ class _SlurmCampaign(TrialRecorder):
         target = site.make_target()
         await target.list_jobs()
         started = await asyncio.gather(*(start_attempt(target, site, n) for n in range(len(site.lengths_s))))
-        await asyncio.gather(*(wait_and_record_end(target, site, one) for one in started))
-        for one in started:
-            await target.clean_up(one)
+        await asyncio.gather(*(wait_and_record_end(target, site, start) for start in started))
+        for start in started:
+            await target.clean_up(start)
 
     async def _submit_again(self, site: BatchSite, rng: Random) -> None:
         """Submit the first batch that appears a second time, as a user or a retry after a lost response would."""
@@ -235,7 +235,7 @@ class _SlurmCampaign(TrialRecorder):
         lines = [line for line in read_entries(self.history.path) if line.get("run") == site.run]
         for n in range(len(site.lengths_s)):
             starts = sum(line["what"] == "start" and line["task"] == str(n) for line in lines)
-            ends = [line["said"] for line in lines if line["what"] == "told" and line["task"] == n]
+            ends = [line["state"] for line in lines if line["what"] == "reported" and line["task"] == n]
             if why := _find_attempt_problem(
                 n, starts, ends, may_end=n in cancels or cancelled_manually or controller_was_killed
             ):
@@ -276,13 +276,13 @@ def _find_attempt_problem(n: int, starts: int, ends: list[list[Any]], *, may_end
     """Describe what is wrong with the reported results of an attempt, or return an empty string."""
     if any(end[0] != ends[0][0] for end in ends):
         return f"its result was reported inconsistently: {ends}"
-    reported = ends[0]
-    if reported == [n, None, None]:
+    first_end = ends[0]
+    if first_end == [n, None, None]:
         return "" if starts == 1 else f"it finished normally, but ran {starts} times"
     return (
         ""
-        if (may_end or reported[0] == "lost") and starts <= 1
-        else f"it ran {starts} times, and was reported as {reported}"
+        if (may_end or first_end[0] == "lost") and starts <= 1
+        else f"it ran {starts} times, and was reported as {first_end}"
     )
 
 

@@ -69,11 +69,11 @@ def _down(options: argparse.Namespace) -> int:
 
 def _ps(_: argparse.Namespace) -> int:
     containers = DockerCompose.detect().list_containers()
-    for name, one in sorted(containers.items()):
-        print(f"{name:<18} {one.state:<10} {one.health}")
+    for name, container in sorted(containers.items()):
+        print(f"{name:<18} {container.state:<10} {container.health}")
     if not containers:
         print("The stack is down; `scripts/stack up` starts it.")
-    return 0 if containers and all(one.is_healthy for one in containers.values()) else 1
+    return 0 if containers and all(container.is_healthy for container in containers.values()) else 1
 
 
 def _logs(options: argparse.Namespace) -> int:

@@ -108,36 +108,36 @@ class DockerCompose:
 
     def wait_until_healthy(self, within_s: float, report: Callable[[str], None]) -> None:
         """Wait until every service has a healthy container. On timeout, raise `StackError` with the unhealthy ones."""
-        wanted, deadline_s = set(self.list_services()), time.monotonic() + within_s
-        while unhealthy := self._list_unhealthy(wanted):
+        services, deadline_s = set(self.list_services()), time.monotonic() + within_s
+        while unhealthy := self._list_unhealthy(services):
             if time.monotonic() > deadline_s:
                 first = min(unhealthy).split(" ")[0]
                 raise StackError(
                     f"not healthy after {within_s:.0f} s: {', '.join(sorted(unhealthy))}; "
                     f"see `scripts/stack logs {first}`"
                 )
-            report(f"waiting for {len(unhealthy)} of {len(wanted)}: {', '.join(sorted(unhealthy))}")
+            report(f"waiting for {len(unhealthy)} of {len(services)}: {', '.join(sorted(unhealthy))}")
             time.sleep(1.0)
 
-    def _list_unhealthy(self, wanted: set[str]) -> list[str]:
+    def _list_unhealthy(self, services: set[str]) -> list[str]:
         containers = self.list_containers()
-        missing = [f"{name} (no container)" for name in wanted - containers.keys()]
+        missing = [f"{name} (no container)" for name in services - containers.keys()]
         return missing + [
-            f"{name} ({one.health or one.state})"
-            for name, one in containers.items()
-            if name in wanted and not one.is_healthy
+            f"{name} ({container.health or container.state})"
+            for name, container in containers.items()
+            if name in services and not container.is_healthy
         ]
 
 
 def _find_compose() -> Sequence[str]:
-    wanted = os.environ.get("STACK_COMPOSE")
-    for command in [wanted.split()] if wanted else _COMPOSES:
+    configured = os.environ.get("STACK_COMPOSE")
+    for command in [configured.split()] if configured else _COMPOSES:
         if _try_run([*command, "version"]) is not None:
             return command
     raise StackError(
         "Compose was not found: install the Docker Compose v2 plugin or docker-compose 1.29"
-        if not wanted
-        else f"STACK_COMPOSE={wanted} cannot be run"
+        if not configured
+        else f"STACK_COMPOSE={configured} cannot be run"
     )
 
 

@@ -68,7 +68,7 @@ def undo_all(engine: DockerCompose, before: Mapping[str, Container]) -> None:
             engine.docker("unpause", container.id)
         elif container.state != "running":
             engine.docker("start", container.id)
-        _connect(engine, before[container.service], besides=container.networks)
+        _connect(engine, before[container.service], extra=container.networks)
 
 
 def _begin(engine: DockerCompose, kind: FaultKind, container: Container) -> None:
@@ -106,8 +106,8 @@ def _end(engine: DockerCompose, kind: FaultKind, container: Container) -> None:
             _connect(engine, container)
 
 
-def _connect(engine: DockerCompose, container: Container, *, besides: Iterable[str] = ()) -> None:
+def _connect(engine: DockerCompose, container: Container, *, extra: Iterable[str] = ()) -> None:
     """Reconnect a container to its networks, and restore the aliases that it lost when it was disconnected."""
-    for network in container.networks.keys() - set(besides):
+    for network in container.networks.keys() - set(extra):
         names = [token for alias in container.networks[network] for token in ("--alias", alias)]
         engine.docker("network", "connect", *names, network, container.id)

@@ -85,7 +85,7 @@ class KillLoop(TrialRecorder):
             restarted_s = now_s()
             await asyncio.to_thread(self.installation.restart, name)
             if name in _HOLD_JOBS:
-                self.history.append("again", target=name, host=socket.gethostname())
+                self.history.append("restarted", target=name, host=socket.gethostname())
             return await self._wait_for_new_work(name, killed_s, restarted_s)
 
     async def _wait_for_new_work(self, name: str, killed_s: float, restarted_s: float) -> float | None:
@@ -150,8 +150,8 @@ class ObservedTraffic:
         if row is not None:
             n = self.traffic.sent[run].request.run.params["n"]
             some = [
-                [one.name, one.kind, one.state, one.attempt, json.loads(one.output or "null"), one.cause]
-                for one in tasks
+                [task.name, task.kind, task.state, task.attempt, json.loads(task.output or "null"), task.cause]
+                for task in tasks
             ]
             self.history.append("stored", run=run, key=row.key, state=row.state, n=n, tasks=some)
 

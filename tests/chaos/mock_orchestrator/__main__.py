@@ -39,7 +39,7 @@ def main() -> int:
     for message in report.messages[:50]:
         print(message, file=sys.stderr)
     sums = {"accepted": report.runs, **{end: report.final_states[end] for end in FINAL_STATES}}
-    faults = {kind: len(report.violations[kind]) for kind in ("lost", "doubled")}
+    faults = {kind: len(report.violations[kind]) for kind in ("lost", "duplicated")}
     print(json.dumps({**sums, **faults, "seconds": round(report.seconds, 2)}))
     return 1 if report.failures or report.runs != options.runs else 0
 
@@ -134,7 +134,8 @@ def _parse_options() -> argparse.Namespace:
         prog="mock_orchestrator",
         description="Submit runs through the broker, follow each one until it finishes, and account for all.",
         epilog="Prints one line of JSON. The exit code is non-zero unless every accepted run succeeded, failed or was"
-        " cancelled as expected, and none was lost or doubled. Doubled means two runs or two final states for one key,"
+        " cancelled as expected, and none was lost or duplicated. "
+        "Duplicated means two runs or two final states for one key,"
         " or an attempt of a job that started twice.",
     )
     parser.add_argument("--runs", type=int, default=200, help="the number of runs (default 200)")

@@ -30,7 +30,7 @@ class RunEndTracker:
         """Log a final state to the history the first time that it is reported for a key."""
         if state in FINAL_RUN_STATES and state not in self._known.get(key, ()):
             self._known.setdefault(key, set()).add(state)
-            self._history.append("heard", key=key, state=state)
+            self._history.append("notified", key=key, state=state)
             self.changed.set()
 
     def has_unfinished(self, traffic: TrafficDriver) -> bool:

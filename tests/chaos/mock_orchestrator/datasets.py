@@ -62,11 +62,11 @@ class DataCampaign:
                     await self._send(events, rate)
                     await self._listen(pages)
             found = self._observed + await self._fetch_histories()
-        wrong = {"lost": self._expected - found, "doubled": found - self._expected}
+        wrong = {"lost": self._expected - found, "duplicated": found - self._expected}
         sorts = Counter(sort for sort, _, _ in found.elements())
         ends = Counter(state for sort, _, state in found.elements() if sort == "run")
         sums = {
-            **{f"{sort}s": sorts[sort] for sort in ("fire", "event", "announcement")},
+            **{f"{sort}s": sorts[sort] for sort in ("occurrence", "event", "announcement")},
             "accepted": sorts["run"],
             **{str(end): ends[end] for end in sorted(FINAL_RUN_STATES)},
             **{how: some.total() for how, some in wrong.items()},
@@ -100,9 +100,11 @@ class DataCampaign:
             "overlap": "allow",
         }
         await deploy("clock", "raw", "at-{{ run.logical_time | date('%H%M%S') }}", schedule=schedule)
-        for one in times:
-            self._expected.update([("fire", format_timestamp(one), "succeeded"), ("run", "clock", "succeeded")])
-            self._expect_chain(f"at-{one:%H%M%S}")
+        for instant in times:
+            self._expected.update(
+                [("occurrence", format_timestamp(instant), "succeeded"), ("run", "clock", "succeeded")]
+            )
+            self._expect_chain(f"at-{instant:%H%M%S}")
 
     async def _remove_source(self) -> None:
         await self._client.discard_deliveries("source", self._name)
@@ -114,7 +116,7 @@ class DataCampaign:
         made = ["raw"] if fails else ["raw", "fine", "public"]
         self._expected.update(("announcement", f"{dataset}/{key}", "announced") for dataset in made)
         runs = {"refine": "failed"} if fails else {"refine": "succeeded", "publish": "succeeded"}
-        self._expected.update(("run", *one) for one in runs.items())
+        self._expected.update(("run", *run) for run in runs.items())
 
     async def _send(self, events: int, rate: float) -> None:
         await self._publish("junk", "no JSON", "dead")
@@ -139,7 +141,7 @@ class DataCampaign:
         while True:
             is_open = any(sort in ("run", "announcement") for sort, _, _ in self._expected - self._observed)
             deliveries = await asyncio.wait_for(pages.receive(10), None if is_open else _QUIET_S)
-            for event in (event for one in deliveries for event in json.loads(one.body)["events"]):
+            for event in (event for delivery in deliveries for event in json.loads(delivery.body)["events"]):
                 if event["offset"] <= self._offset:
                     continue  # Pages are delivered at least once.
                 self._offset = event["offset"]
@@ -153,8 +155,9 @@ class DataCampaign:
         """Fetch the schedule's occurrences and the events' outcomes, which subscriptions do not report."""
         client, name = self._client, self._name
         page = await client.list_occurrences("clock", project=name, limit=2 * _MAX_OCCURRENCES)
-        (source,) = (one for one in await client.list_consumers("source") if one.name == name)
+        (source,) = (consumer for consumer in await client.list_consumers("source") if consumer.name == name)
         occurrences = Counter(
-            ("fire", format_timestamp(one.logical_time), one.run_state or one.state) for one in page.occurrences
+            ("occurrence", format_timestamp(occurrence.logical_time), occurrence.run_state or occurrence.state)
+            for occurrence in page.occurrences
         )
         return occurrences + Counter({("event", name, outcome): n for outcome, n in source.counts.items()})

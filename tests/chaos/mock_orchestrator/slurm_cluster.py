@@ -17,7 +17,7 @@ from tests.support.servers.sshd import SshServer
 
 _WORKER = "job_submission"
 _FAULTS_IN_A_ROW = 10
-_CALM_S = 130.0
+_PAUSE_S = 130.0
 """The pause between series of faults.
 
 A login may be delayed by a minute. Resolving an unconfirmed batch may take another minute, which restarts with each
@@ -52,7 +52,7 @@ async def start_faulty_cluster(directory: Path, rng: Random) -> AsyncIterator[Lo
 
 
 async def _inject_faults(fleet: LocalInstallation, sshd: SshServer, slurm: SlurmServer, rng: Random) -> None:
-    for calm_s in cycle([0.0] * (_FAULTS_IN_A_ROW - 1) + [_CALM_S]):
+    for pause_s in cycle([0.0] * (_FAULTS_IN_A_ROW - 1) + [_PAUSE_S]):
         await asyncio.sleep(rng.uniform(3, 10))
         match rng.choice(("worker", "connection", "controller")):
             case "worker":
@@ -67,4 +67,4 @@ async def _inject_faults(fleet: LocalInstallation, sshd: SshServer, slurm: Slurm
                     await asyncio.sleep(rng.uniform(1, 4))
                 finally:
                     slurm.controller.thaw()
-        await asyncio.sleep(calm_s)
+        await asyncio.sleep(pause_s)

@@ -28,7 +28,7 @@ async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store)
         ),
     )
     slots = await store.read(lambda tx: tx.schedules.list_origin_slots(["default/w"]))
-    assert {one.run: (one.waits_for, one.is_granted) for one in slots} == {
+    assert {slot.run: (slot.waits_for, slot.is_granted) for slot in slots} == {
         waiting.id: ("origin", False),
         reopening.id: (None, False),
         granted.id: (None, True),

@@ -140,9 +140,9 @@ async def test_notification_is_claimed_by_only_one_sender(store: Store) -> None:
     (seen,) = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
 
     takes = [store.transact(lambda tx, by=by: tx.notifications.claim(seen, by)) for by in ("a", "b")]
-    taken = [one for one in await asyncio.gather(*takes) if one is not None]
+    taken = [item for item in await asyncio.gather(*takes) if item is not None]
 
-    assert [(one.tries, one.sealed) for one in taken] == [(1, True)]
+    assert [(item.tries, item.sealed) for item in taken] == [(1, True)]
     (waiting,) = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
     assert waiting == taken[0]
     # A sender that sees no progress by the holder may take the notification over.
@@ -163,7 +163,7 @@ async def test_finishing_or_rescheduling_notification_does_not_affect_others(sto
         )
     )
     seen = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
-    taken = [await store.transact(lambda tx, one=one: tx.notifications.claim(one, "a")) for one in seen]  # type: ignore[misc]
+    taken = [await store.transact(lambda tx, one=item: tx.notifications.claim(one, "a")) for item in seen]  # type: ignore[misc]
     await store.transact(lambda tx: tx.notifications.finish(taken[0], NOW, "sent"))
     await store.transact(lambda tx: tx.notifications.reschedule(taken[1], LATER, "away", sealed=True))
     assert await store.read(lambda tx: tx.notifications.list_due(NOW, 9)) == taken[2:]
@@ -198,7 +198,7 @@ async def test_latest_notification_of_each_group_is_found(store: Store) -> None:
         ), tx.notifications.list_by_group("test:x")
 
     latest, in_group = await store.transact(poll)
-    assert {key: one.content for key, one in latest.items()} == {("mail:a@b", "critical"): "2"}
+    assert {key: item.content for key, item in latest.items()} == {("mail:a@b", "critical"): "2"}
     assert len(in_group) == 1
 
 
@@ -226,7 +226,7 @@ async def test_unfinished_tasks_with_deadline_in_range_are_overdue(store: Store)
 
     late = await store.read(lambda tx: tx.overdue.list_overdue_tasks(before, NOW, 9))
 
-    assert [(one.run, one.n, one.name, one.owner, one.site) for one in late] == [(run, 0, "t0", "me", "lab")]
+    assert [(item.run, item.n, item.name, item.owner, item.site) for item in late] == [(run, 0, "t0", "me", "lab")]
     assert len(await store.read(lambda tx: tx.overdue.list_overdue_tasks(before, LATER, 9))) == 2
     assert await store.read(lambda tx: tx.overdue.list_overdue_tasks((NOW, run, 0), NOW, 9)) == []
 
@@ -239,9 +239,9 @@ async def test_unfinished_run_includes_time_of_last_progress(store: Store) -> No
 
     runs = await store.read(lambda tx: tx.overdue.list_unfinished_runs(begin, LATER, 9))
 
-    assert [(one.run, one.last_activity_at) for one in runs] == [(first, LATER), (second, NOW + timedelta(seconds=1))]
+    assert [(run.run, run.last_activity_at) for run in runs] == [(first, LATER), (second, NOW + timedelta(seconds=1))]
     rest = await store.read(lambda tx: tx.overdue.list_unfinished_runs((NOW, first), LATER, 9))
-    assert [one.run for one in rest] == [second]
+    assert [item.run for item in rest] == [second]
     assert set(await store.read(lambda tx: tx.overdue.get_unfinished_runs([first, "other"]))) == {first}
 
 

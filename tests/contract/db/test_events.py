@@ -48,10 +48,10 @@ async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, sto
             tasks.create_task(write(store_factory()))
         while seen[-1] < 30:
             page, _ = await store.read(lambda tx: tx.events.list_entries("data:p/a", seen[-1], 7))
-            seen.extend(one.offset for one in page)
+            seen.extend(item.offset for item in page)
             await asyncio.sleep(0)
     newest = await store.read(lambda tx: tx.events.get_latest_versions([("data:p/a", "1"), ("data:p/a", "2")]))
-    assert (seen, [one.version for one in newest.values()]) == ([*range(31)], [30])
+    assert (seen, [item.version for item in newest.values()]) == ([*range(31)], [30])
 
 
 async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(store: Store) -> None:
@@ -64,9 +64,9 @@ async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(s
         rows.waits.put(*waits)
         rows.interests.put(
             *(
-                WaitInterestRow(*place, one.name)
-                for one in waits
-                for place in (("t", one.name), (INHERITANCE_TOPIC, "r"))
+                WaitInterestRow(*place, wait.name)
+                for wait in waits
+                for place in (("t", wait.name), (INHERITANCE_TOPIC, "r"))
             )
         )
         assert (rows.waits.get_one("a"), rows.get_next_due_times(), rows.compute_inherited_urgencies(["r", "s"])) == (
@@ -76,7 +76,7 @@ async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(s
         )
         rows.inherited_urgencies.put(InheritedUrgencyRow(RUN, 0, NOW, 9))
         rows.wake_waits([("t", "a"), ("u", ANY_KEY)], NOW)
-        assert ({one.name for one in rows.waits.list_due(NOW, 9)}, rows.compute_inherited_urgencies(["r"])) == (
+        assert ({item.name for item in rows.waits.list_due(NOW, 9)}, rows.compute_inherited_urgencies(["r"])) == (
             {ANY_KEY, "a"},
             {"r": (2, NOW, 9)},
         )
@@ -98,11 +98,11 @@ async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: S
     await store.apply(
         lambda tx: (
             None,
-            ChangeSet(events=EventChanges(done_wakeups=[one.id for one in tx.events.list_wakeups([1], 9)])),
+            ChangeSet(events=EventChanges(done_wakeups=[wakeup.id for wakeup in tx.events.list_wakeups([1], 9)])),
         )
     )
     (first, is_complete), left = await store.read(lambda tx: (tx.events.list_inbox_items(9), tx.events.wakeups.find(9)))
-    assert ([one.subject for one in first], is_complete, [one.shard for one in left]) == (["0", "1"], False, [2])
+    assert ([item.subject for item in first], is_complete, [item.shard for item in left]) == (["0", "1"], False, [2])
 
 
 async def test_wakeups_and_commands_can_exclude_owners_and_workflows(store: Store) -> None:
@@ -122,12 +122,12 @@ async def test_wakeups_and_commands_can_exclude_owners_and_workflows(store: Stor
         RunExclusion(workflows=[run.workflow]),
         RunExclusion(owners=["another"]),
     ]
-    assert await store.read(lambda tx: [len(tx.events.list_wakeups([run.shard], 9, one)) for one in filters]) == [
+    assert await store.read(lambda tx: [len(tx.events.list_wakeups([run.shard], 9, item)) for item in filters]) == [
         0,
         0,
         1,
     ]
-    assert await store.read(lambda tx: [len(tx.commands.list_pending([run.shard], 9, one)) for one in filters]) == [
+    assert await store.read(lambda tx: [len(tx.commands.list_pending([run.shard], 9, item)) for item in filters]) == [
         0,
         0,
         1,
@@ -143,7 +143,7 @@ async def test_run_time_is_logical_time_or_else_acceptance_time(store: Store) ->
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs))))
     found = await store.read(lambda tx: tx.events.list_runs_between("default/w", NOW - DAY, NOW + DAY, 9))
-    assert [one.run for one in found] == [run.id for run in runs[:2]]
+    assert [item.run for item in found] == [run.id for run in runs[:2]]
 
 
 async def test_deleted_runs_keep_their_outcomes(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,8 +44,8 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
     ]
 
     async def left(*changes: ChangeSet) -> list[tuple[int, int]]:
-        for one in changes:
-            await store.transact(lambda tx, one=one: tx.write(one))  # type: ignore[misc]
+        for change in changes:
+            await store.transact(lambda tx, one=change: tx.write(one))  # type: ignore[misc]
         return [
             (crash.n, crash.attempt)
             for crash in await store.read(lambda tx: tx.host_restrictions.list_worker_crashes([1]))

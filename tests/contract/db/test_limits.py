@@ -83,7 +83,7 @@ async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_f
         )
 
     await store.transact(lambda tx: tx.limits.save_allocations("a", {"x": LimitAllocation(1, 0, 0, 0)}))
-    await asyncio.gather(*(one.transact(take_one) for one in (store, store_factory()) for _ in range(10)))
+    await asyncio.gather(*(item.transact(take_one) for item in (store, store_factory()) for _ in range(10)))
     assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("a")) == {"x": LimitAllocation(21, 0, 0, 0)}
 
 

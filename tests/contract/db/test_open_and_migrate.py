@@ -65,14 +65,14 @@ async def test_empty_database_gets_newest_schema_without_later_migrations(
     store = store_factory()
     await store.migrate(shards=SHARDS)
     assert await store.read_raw(migrations.get_current_revision) == "0999"
-    assert set(await store.read_raw(lambda one: inspect(one).get_table_names())) >= set(metadata.tables)
+    assert set(await store.read_raw(lambda item: inspect(item).get_table_names())) >= set(metadata.tables)
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_database_with_unknown_revision_is_rejected(store_factory: StoreFactory) -> None:
     store = store_factory()
     await store.migrate(shards=SHARDS)
-    await store._run(lambda one: one.exec_driver_sql("UPDATE alembic_version SET version_num = '0777'"), "transact")
+    await store._run(lambda item: item.exec_driver_sql("UPDATE alembic_version SET version_num = '0777'"), "transact")
     with pytest.raises(InvalidRequestError, match=r"schema revision 0777, which this version .* a new, empty database"):
         await store.migrate(shards=SHARDS)
     assert await store.read_raw(migrations.get_current_revision) == "0777"

@@ -79,10 +79,10 @@ async def test_pending_commands_are_listed_in_order(store: Store) -> None:
             )
         )
     found = await store.read(lambda tx: tx.commands.list_pending([1], 10))
-    assert [(one.run, one.action) for one in found] == [(RUN, "cancel"), (RUN, "rerun")]
+    assert [(item.run, item.action) for item in found] == [(RUN, "cancel"), (RUN, "rerun")]
     await store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(done=[found[0].id]))))
     assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
-    assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(other_shard_run))] == [
+    assert [row.run for row in await store.read(lambda tx: tx.commands.list_by_run(other_shard_run))] == [
         other_shard_run
     ]
 
@@ -101,7 +101,7 @@ async def test_dead_letters_are_trimmed_to_newest_by_count_and_size(store: Store
 
     async def stored(maximum: int, max_bytes: int) -> list[str]:
         await store.transact(lambda tx: tx.diagnostics.trim_dead_letters(maximum, max_bytes))
-        return [one.message_id for one in await store.read(lambda tx: tx.diagnostics.list_dead_letters(10))]
+        return [row.message_id for row in await store.read(lambda tx: tx.diagnostics.list_dead_letters(10))]
 
     assert await stored(4, 20) == ["m3", "m2", "m1", "m0"]
     assert await stored(3, 20) == ["m3", "m2", "m1"]

@@ -115,5 +115,5 @@ async def test_backup_restore_and_archive_restore_each_start_new_era(store: Stor
         lambda tx: tx.retention.restore_run(run.id, [{"table": r.table, **r.fields} for r in rows], NOW)
     )
     seen.append(await store.read(lambda tx: tx.tasks.get_change_cursor(run.id)))
-    assert len({one.era for one in seen}) == 3
-    assert [one.number for one in seen] == [1, 1, 0]
+    assert len({item.era for item in seen}) == 3
+    assert [item.number for item in seen] == [1, 1, 0]

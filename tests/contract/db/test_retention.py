@@ -231,7 +231,7 @@ async def test_old_stale_reports_and_dead_letters_are_purged(store: Store) -> No
         stale_report.at
         for stale_report in await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(RUN, 0)))
     ] == [NOW - DAY]
-    assert [one.message_id for one in await store.read(lambda tx: tx.diagnostics.list_dead_letters(9))] == ["m1"]
+    assert [row.message_id for row in await store.read(lambda tx: tx.diagnostics.list_dead_letters(9))] == ["m1"]
 
 
 async def test_run_with_pending_command_is_not_deleted(store: Store) -> None:

@@ -44,7 +44,7 @@ async def test_child_runs_of_run_are_found(store: Store) -> None:
     second.key, other.finished_at = "k2", NOW
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[outer, first, second, other]))))
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(outer.id, 0))) == max(
-        first, second, key=lambda one: get_creation_key(one.id)
+        first, second, key=lambda item: get_creation_key(item.id)
     )
     assert set(await store.read(lambda tx: tx.runs.list_active_children(outer.id))) == {first.id, second.id}
     assert not await store.read(lambda tx: tx.runs.list_active_children(first.id))
@@ -171,12 +171,12 @@ async def test_runs_are_listed_newest_first_and_found_by_id_prefix(store: Store)
 # ── Search ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def search(store: Store, **wanted: Any) -> list[str]:
+async def search(store: Store, **criteria: Any) -> list[str]:
     """Return the keys of the runs that a search finds across all pages, in result order."""
     found: list[str] = []
     before, pages = None, 0
     while pages == 0 or before is not None:
-        which = RunFilter(before=before, **{"limit": 2} | wanted)
+        which = RunFilter(before=before, **{"limit": 2} | criteria)
         rows, before = await store.read(lambda tx, which=which: tx.runs.search(which))  # type: ignore[misc]
         found += [row.key for row in rows]
         pages += 1

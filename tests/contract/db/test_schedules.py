@@ -17,7 +17,7 @@ from warrener.db.rows.schedules import MANUAL_ORIGIN_PREFIX, SCHEDULE_ORIGIN, Ba
 NAME = "default/w"
 FIRST = DeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
 TIMES = [NOW.replace(microsecond=0) + n * timedelta(hours=5) for n in range(6)]
-OCCURRENCES = [new_occurrence(FIRST, one, SCHEDULE_ORIGIN, get_timezone("UTC"), NOW) for one in TIMES]
+OCCURRENCES = [new_occurrence(FIRST, item, SCHEDULE_ORIGIN, get_timezone("UTC"), NOW) for item in TIMES]
 
 
 async def write(store: Store, changes: ChangeSet) -> None:
@@ -38,8 +38,11 @@ async def test_scheduler_does_not_overwrite_concurrent_operator_changes(store: S
     assert [*(await store.read(lambda tx: tx.schedules.list_refreshes([1], 9))).values()] == [NAME]
     assert await store.read(lambda tx: [tx.schedules.list_due([n], NOW, 9) for n in (1, 2)]) == [{NAME: NOW}, {}]
     owners = [FIRST.owner, "another"]
-    assert await store.read(lambda tx: [len(tx.schedules.list_due([1], NOW, 9, [one])) for one in owners]) == [0, 1]
-    assert await store.read(lambda tx: [len(tx.schedules.list_refreshes([1], 9, [one])) for one in owners]) == [0, 1]
+    assert await store.read(lambda tx: [len(tx.schedules.list_due([1], NOW, 9, [owner])) for owner in owners]) == [0, 1]
+    assert await store.read(lambda tx: [len(tx.schedules.list_refreshes([1], 9, [owner])) for owner in owners]) == [
+        0,
+        1,
+    ]
     with pytest.raises(StoreRejectedError):
         await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
 
@@ -99,7 +102,7 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
 
 
 async def test_compaction_keeps_counts_and_which_times_have_run(store: Store) -> None:
-    started = [one._replace(state="started", run=RUN) for one in OCCURRENCES]
+    started = [item._replace(state="started", run=RUN) for item in OCCURRENCES]
     others = [
         OCCURRENCES[2]._replace(state="skipped"),
         started[3]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN),
@@ -115,7 +118,7 @@ async def test_compaction_keeps_counts_and_which_times_have_run(store: Store) ->
         assert await store.read(lambda tx: tx.occurrences.get_first_scheduled_time(NAME)) == TIMES[0]
     compacted_times = await store.read(lambda tx: tx.occurrences.list_compacted_between(NAME, TIMES[1], TIMES[3], 9))
     assert compacted_times == {TIMES[1]: "started", TIMES[2]: "skipped"}
-    assert [one[1:] for one in await store.read(lambda tx: tx.occurrences.list_compacted_days(NAME, NOW + DAY, 9))] == [
+    assert [row[1:] for row in await store.read(lambda tx: tx.occurrences.list_compacted_days(NAME, NOW + DAY, 9))] == [
         (1, 0),
         (2, 1),
     ]

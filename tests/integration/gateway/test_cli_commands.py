@@ -86,7 +86,7 @@ async def test_workers_command_lists_workers_and_shows_details(
     assert "did you mean 'job-a'?" in str((await run_cli("workers", "show", "job-b")).exception)
     assert "10.0.0.1" in (await run_cli("workers", "members")).stdout
     assert len(parse_json_output(await run_cli("workers", "members", "--json"))) == 2
-    assert [one["name"] for one in parse_json_output(await run_cli("workers", "--json"))] == ["job-a"]
+    assert [item["name"] for item in parse_json_output(await run_cli("workers", "--json"))] == ["job-a"]
     assert "cannot be combined" in str((await run_cli("workers", "--json", "--watch")).exception)
 
 

@@ -54,7 +54,7 @@ async def test_referenced_package_survives_cleanup_and_restore_and_any_gateway_s
     await restore_store(url, directory)
     async with run_gateway(other := make_settings(tmp_path / "b", store=url)):
         workers = [CodePackageFetcher(tmp_path / "cache", other.gateway_url) for _ in range(3)]
-        await asyncio.gather(*(one.install(digest, address, print, tmp_path / "run") for one in workers))
+        await asyncio.gather(*(worker.install(digest, address, print, tmp_path / "run") for worker in workers))
     assert (tmp_path / "run/lib/data").read_bytes() == DATA
 
 

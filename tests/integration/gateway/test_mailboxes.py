@@ -31,6 +31,8 @@ async def test_address_change_requires_admin_and_latest_confirmation_code(client
     await store.transact(lambda tx: tx.email_addresses.put(replace(row, set_at=row.set_at - timedelta(hours=25))))
     with pytest.raises(NotFoundError):
         await client.confirm_email_address(old)
-    assert [(one.address, one.outcome) for one in await client.list_email_addresses()] == [("b@example.org", "expired")]
+    assert [(item.address, item.outcome) for item in await client.list_email_addresses()] == [
+        ("b@example.org", "expired")
+    ]
     await client.remove_email_address("ada")
     assert await client.list_email_addresses() == []

@@ -45,7 +45,7 @@ async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings
 
 
 @pytest.mark.parametrize(
-    ("listen", "token", "sentence"),
+    ("listen", "token", "message"),
     [
         ("http://127.0.0.1:8000", "", "needs a token"),
         ("http://0.0.0.0:8000", TOKEN, "reachable from other hosts"),
@@ -56,8 +56,8 @@ async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings
         (f"unix:/tmp/{'x' * 120}", "", "limit of 107 bytes"),
     ],
 )
-async def test_unsafe_listen_address_is_rejected(tmp_path: Path, listen: str, token: str, sentence: str) -> None:
-    with pytest.raises(InvalidSettingsError, match=sentence):
+async def test_unsafe_listen_address_is_rejected(tmp_path: Path, listen: str, token: str, message: str) -> None:
+    with pytest.raises(InvalidSettingsError, match=message):
         await run(make_settings(tmp_path, listen=listen, token=token))
 
 

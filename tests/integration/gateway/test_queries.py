@@ -46,7 +46,7 @@ async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "error", "sentence"),
+    ("name", "error", "message"),
     [
         ("zzzz", NotFoundError, "there is no run zzzz"),
         ("abc", NotFoundError, "there is no run abc"),
@@ -56,9 +56,9 @@ async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
     ],
 )
 async def test_unknown_or_invalid_run_id_is_reported(
-    client: AsyncClient, name: str, error: type[WarrenerError], sentence: str
+    client: AsyncClient, name: str, error: type[WarrenerError], message: str
 ) -> None:
-    with pytest.raises(error, match=sentence):
+    with pytest.raises(error, match=message):
         await client.get_status(name)
 
 
@@ -145,10 +145,10 @@ async def test_why_explains_what_run_waits_for(client: AsyncClient) -> None:
 
 
 async def test_workers_are_listed_from_their_table(client: AsyncClient, store: Store) -> None:
-    beat = Heartbeat(
+    heartbeat = Heartbeat(
         worker="job-a", instance_id="b", seq=1, task_kind=TaskKind.JOB, site="local", host="a", slots=4, free=3
     )  # fmt: skip
-    row = WorkerRow.from_heartbeat(beat, await store.now())
+    row = WorkerRow.from_heartbeat(heartbeat, await store.now())
     await store.transact(lambda tx: tx.workers.save([row]))
     found = await client.list_workers()
     assert [(worker.name, worker.kind, worker.free, worker.state) for worker in found] == [("job-a", "job", 3, "up")]
@@ -172,8 +172,8 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     described = (await raw.get("/api/v1/openapi.json")).json()
     assert described["components"]["securitySchemes"]["token"]["scheme"] == "bearer"
     assert described["security"] == [{"token": []}]
-    operations = [one for path in described["paths"].values() for one in path.values()]
-    names = [one["operationId"] for one in operations]
+    operations = [item for path in described["paths"].values() for item in path.values()]
+    names = [operation["operationId"] for operation in operations]
     assert len(set(names)) == len(names)
     methods = {name for name in dir(AsyncClient) if name[0] != "_"}
     without_client_method = {
@@ -189,7 +189,7 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     assert set(names) - methods == without_client_method
     assert [path for path in described["paths"] if not path.startswith("/api/v1/")] == ["/health"]
     statuses = {"400", "401", "404", "408", "409", "413", "415", "422", "429", "503"}
-    assert all(statuses <= set(one["responses"]) for one in operations)
+    assert all(statuses <= set(operation["responses"]) for operation in operations)
 
 
 async def test_only_live_settings_can_be_configured(client: AsyncClient) -> None:

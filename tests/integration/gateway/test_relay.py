@@ -34,7 +34,7 @@ async def shop(tmp_path: Path) -> AsyncIterator[sqlite3.Connection]:
 
 async def run_relay(client: AsyncClient, directory: Path, url: str = "") -> list[RelayResult]:
     async with SubmissionTable(url or f"sqlite:///{directory}/shop") as table:
-        return [one async for one in deliver_pending(table, client, read_submit_key(directory))]
+        return [item async for item in deliver_pending(table, client, read_submit_key(directory))]
 
 
 async def list_run_keys(client: AsyncClient) -> list[str]:
@@ -71,7 +71,7 @@ async def test_forged_and_rejected_rows_are_marked_failed_and_block_no_others(
         for wrong in ({"key": "k", "params": {"night": 1}}, {"key": None}, {"key": "k", "strict": True}):
             with pytest.raises(InvalidRequestError):
                 submissions.submit(shop, WORKFLOW, **wrong)
-    assert [bool(one.error) for one in await run_relay(client, tmp_path)] == [True, True, True, False]
+    assert [bool(item.error) for item in await run_relay(client, tmp_path)] == [True, True, True, False]
     assert await run_relay(client, tmp_path) == []
     await SubmissionTable(f"sqlite:///{tmp_path}/shop").retry_failed()
     assert len(await run_relay(client, tmp_path)) == 3

@@ -31,10 +31,10 @@ async def test_thousand_runs_are_cancelled_in_one_request(client: AsyncClient, s
     request = [RunRequest(key=str(n)) for n in range(1_000)]
     runs = [run.id for run in await client.submit_many(WORKFLOW, request, owner="ada")]
     await set_run_state(store, runs[0], "succeeded")
-    reported = {one.run: one.problem for one in await client.cancel_many([*runs, "0" * 16])}
-    assert "already succeeded" in reported.pop(runs[0])
-    assert "there is no run" in reported.pop("0" * 16)
-    assert set(reported.values()) == {""}
+    problems = {result.run: result.problem for result in await client.cancel_many([*runs, "0" * 16])}
+    assert "already succeeded" in problems.pop(runs[0])
+    assert "there is no run" in problems.pop("0" * 16)
+    assert set(problems.values()) == {""}
     commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 2_000))
     assert {(command.run, command.action) for command in commands} == {(run, "cancel") for run in runs[1:]}
 
@@ -86,7 +86,7 @@ async def test_null_bytes_from_client_do_not_reach_database(
 
 
 @pytest.mark.parametrize(
-    ("state", "what", "sentence"),
+    ("state", "what", "message"),
     [
         ("succeeded", "cancel", "has already succeeded"),
         ("cancelled", "cancel", "has already been cancelled"),
@@ -95,11 +95,11 @@ async def test_null_bytes_from_client_do_not_reach_database(
     ],
 )
 async def test_command_is_rejected_if_run_state_forbids_it(
-    client: AsyncClient, store: Store, state: str, what: str, sentence: str
+    client: AsyncClient, store: Store, state: str, what: str, message: str
 ) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     await set_run_state(store, submitted.id, state)
-    with pytest.raises(ConflictError, match=sentence):
+    with pytest.raises(ConflictError, match=message):
         await getattr(submitted, what)()
     assert not await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
 
@@ -183,7 +183,7 @@ async def test_revisions_in_quick_succession_build_on_each_other(client: AsyncCl
     await client.add(run, {"tasks": {"second": task}})
     await client.add(run, {"tasks": {"third": task}})
     *_, newest = [
-        json.loads(one.detail or "") for one in await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
+        json.loads(row.detail or "") for row in await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
     ]
     text = await store.read(lambda tx: tx.runs.get_definition(newest["digest"]))
     assert [*json.loads(text or "")["tasks"]] == ["first", "second", "third"]
@@ -208,7 +208,7 @@ async def test_rescue_and_rerun_with_workflow_keep_generated_tasks(client: Async
     await client.rerun(run, workflow=workflow)
     await client.submit_many(workflow, [RunRequest(rescue=rescue), RunRequest()], owner="ada")
     commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
-    alone, rerun, among_others = (json.loads(one.detail or "") for one in commands)
+    alone, rerun, among_others = (json.loads(command.detail or "") for command in commands)
     text = await store.read(lambda tx: tx.runs.get_definition(rerun["digest"]))
     assert [*json.loads(text or "")["tasks"]] == ["a", "x"]
     assert ([*alone["done"]], [*among_others["done"]]) == (["a"], [])

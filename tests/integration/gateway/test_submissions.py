@@ -109,7 +109,7 @@ async def test_two_gateways_create_one_run_for_same_key(
     other = make_settings(tmp_path, listen=f"unix:{tmp_path / 'other.sock'}")
     async with run_gateway(other) as second:
         both = [client, second] * 10
-        runs = await asyncio.gather(*(one.submit(WORKFLOW, key="k", owner="ada") for one in both))
+        runs = await asyncio.gather(*(item.submit(WORKFLOW, key="k", owner="ada") for item in both))
     assert len({run.id for run in runs}) == 1
 
 
@@ -140,7 +140,7 @@ async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.Asy
 
 
 @pytest.mark.parametrize(
-    ("body", "status", "sentence"),
+    ("body", "status", "message"),
     [
         (b"{", 400, "the body is not valid JSON"),
         (b"", 400, "the body is missing"),
@@ -152,11 +152,11 @@ async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.Asy
     ],
 )
 async def test_unreadable_body_is_rejected_with_clear_error(
-    raw: httpx.AsyncClient, body: bytes, status: int, sentence: str
+    raw: httpx.AsyncClient, body: bytes, status: int, message: str
 ) -> None:
     answer = await raw.post("/api/v1/runs", content=body, headers={"Content-Type": "application/json"})
     assert answer.status_code == status
-    assert sentence in answer.json()["problems"][0]
+    assert message in answer.json()["problems"][0]
 
 
 @pytest.mark.parametrize("path", ["/api/v1/runs", "/api/v1/alerts/1/ack"])

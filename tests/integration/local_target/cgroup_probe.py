@@ -78,7 +78,7 @@ def main(version: str, directory: Path) -> None:
     groups = find_cgroups(NAME)
     assert groups is not None
     report = {"version": groups.version, "jobs": asyncio.run(run_jobs(groups, directory))}
-    report["left"] = [one.name for one in groups.directories["memory"].iterdir() if one.is_dir()]
+    report["left"] = [path.name for path in groups.directories["memory"].iterdir() if path.is_dir()]
     if version == "2":
         report["delegated"] = find_delegated_group()
     sys.stdout.write(f"\nTOLD {json.dumps(report)}\n")

@@ -13,6 +13,6 @@ else
     mount -t cgroup2 groups /sys/fs/cgroup
 fi
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin PYTHONDONTWRITEBYTECODE=1
-"$GUEST_PYTHON" "$GUEST_PROGRAM" "$GROUPS_VERSION" /run
+"$PROBE_PYTHON" "$PROBE_SCRIPT" "$GROUPS_VERSION" /run
 echo o >/proc/sysrq-trigger
 sleep 60

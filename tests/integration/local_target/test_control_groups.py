@@ -30,8 +30,8 @@ async def run_cgroup_probe(version: int) -> dict[str, Any]:
     """Boot a kernel, run `cgroup_probe.py` in it, and return the probe's report."""
     kernel = await asyncio.create_subprocess_exec(
         str(KERNEL), "mem=256M", "rootfstype=hostfs", "rootflags=/", "ro", f"init={HERE / 'cgroup_probe.sh'}",
-        "con=null", "con0=null,fd:1", f"GROUPS_VERSION={version}", f"GUEST_PYTHON={sys.executable}",
-        f"GUEST_PROGRAM={HERE / 'cgroup_probe.py'}",
+        "con=null", "con0=null,fd:1", f"GROUPS_VERSION={version}", f"PROBE_PYTHON={sys.executable}",
+        f"PROBE_SCRIPT={HERE / 'cgroup_probe.py'}",
         stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
     )  # fmt: skip
     try:
@@ -47,12 +47,12 @@ async def run_cgroup_probe(version: int) -> dict[str, Any]:
 
 @pytest.mark.parametrize("version", [1, 2])
 async def test_cgroups_enforce_job_resource_limits(version: int) -> None:
-    reported = await run_cgroup_probe(version)
-    assert reported["version"] == version
-    jobs = reported["jobs"]
+    result = await run_cgroup_probe(version)
+    assert result["version"] == version
+    jobs = result["jobs"]
     assert jobs["bounded"]["printed"].split()[0] == "50000"  # Out of 100,000 microseconds, so half a core.
     assert (jobs["too large"]["exit_code"], jobs["too large"]["out_of_memory"]) == (3, True)
     assert (jobs["killed"]["exit_code"], jobs["killed"]["out_of_memory"]) == (-9, False)
     assert (jobs["forgiven"]["exit_code"], jobs["forgiven"]["out_of_memory"]) == (0, True)
-    assert reported["left"] == []
-    assert version == 1 or reported["delegated"] == "/sys/fs/cgroup/unit"
+    assert result["left"] == []
+    assert version == 1 or result["delegated"] == "/sys/fs/cgroup/unit"

@@ -37,7 +37,7 @@ TRAPS = {
     "a FIFO": "mkfifo $name",
     "a link to a file without end": "ln -s /dev/zero $name",
     "a huge file": "truncate -s 100G $name",
-    "a folder": "mkdir -p $name/more",
+    "a directory": "mkdir -p $name/more",
     "nothing": "true",
 }
 
@@ -47,11 +47,10 @@ class TestJobTampering:
 
     @pytest.mark.parametrize("trap", TRAPS)
     async def test_replaced_files_do_not_block_worker(self, target, job, tmp_path, trap):
-        script = (
-            f'cd "$FOLDER" && for name in {" ".join(FILES)}; do rm -rf $name; {TRAPS[trap]}; done; echo hello; sleep 60'
-        )
+        names = " ".join(FILES)
+        script = f'cd "$DIR" && for name in {names}; do rm -rf $name; {TRAPS[trap]}; done; echo hello; sleep 60'
         directory = tmp_path / "attempts" / REF.file_name
-        work = job(*shell(script), env={"FOLDER": str(directory)}, timeout_s=1.5, grace_s=0.1)
+        work = job(*shell(script), env={"DIR": str(directory)}, timeout_s=1.5, grace_s=0.1)
         started = await start_job(target, work, lease_s=60)
         record = target.open_output(started)
         async with asyncio.timeout(30):

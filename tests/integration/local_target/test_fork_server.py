@@ -81,7 +81,7 @@ class TestRunner:
         assert (read_stat_field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)
         assert (process / "environ").read_bytes() == b""
         assert (process / "cmdline").read_bytes().rstrip(b"\0") == b"runner " + os.fsencode(directory)
-        opened = [str(one.readlink()) for one in (process / "fd").iterdir()]
+        opened = [str(path.readlink()) for path in (process / "fd").iterdir()]
         assert not [name for name in opened if name.startswith("socket:") or "memfd" in name]
 
     async def test_command_gets_default_signals_and_only_standard_streams(self, target, job):

@@ -76,8 +76,8 @@ async def test_grant_for_other_instance_or_claim_starts_nothing() -> None:
         await scheduler.next_report()
         await scheduler.grant(again)  # This instance has already finished the attempt.
         await scheduler.send_reply(grants=[scheduler.make_grant(claims.claims[0], claims.seq)])
-        beat = await scheduler.next_heartbeat()
-        assert beat.instance_id == scheduler.instance_id
+        heartbeat = await scheduler.next_heartbeat()
+        assert heartbeat.instance_id == scheduler.instance_id
     assert len(executor.started) == 1
 
 

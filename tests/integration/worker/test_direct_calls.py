@@ -134,8 +134,8 @@ async def test_long_direct_call_is_claimed_and_gets_lease() -> None:
         assert claims.claims[0].token == dispatch.token
         assert 1 <= now_s() - began_s <= 1.5
         await scheduler.grant(claims)
-        beat = await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))
-        assert beat.attempts[0].token == scheduler.make_token(dispatch)
+        heartbeat = await scheduler.next_heartbeat(lambda heartbeat: bool(heartbeat.attempts))
+        assert heartbeat.attempts[0].token == scheduler.make_token(dispatch)
         assert not len(scheduler.get_queue("dispatches.call.app"))
         gate.set()
         report = await scheduler.next_report()
@@ -169,7 +169,7 @@ async def test_report_of_long_call_waits_for_claim_response() -> None:
         await scheduler.send_receipts(report)
         assert (report.n, report.token) == (0, scheduler.make_token(one))
         assert executor.stopped == [(two.ref, "revoked")]
-        assert (await scheduler.next_heartbeat(lambda beat: beat.free == 2)).free == 2
+        assert (await scheduler.next_heartbeat(lambda heartbeat: heartbeat.free == 2)).free == 2
     assert scheduler.has_no_message(ReportBatch)
 
 

@@ -65,7 +65,7 @@ async def test_multi_slot_dispatch_waits_for_and_occupies_its_slots() -> None:
     executor.actions = {0: run_forever, 1: run_forever}
     async with WorkerHarness(scheduler, executor, SITE, slots=4):
         await dispatch_and_grant(scheduler, 0, slots=3)
-        assert (await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))).free == 1
+        assert (await scheduler.next_heartbeat(lambda heartbeat: bool(heartbeat.attempts))).free == 1
         await scheduler.send_dispatches(scheduler.make_dispatch(1, slots=9))
         await asyncio.sleep(1)
         assert scheduler.has_no_message(ClaimBatch)

@@ -30,11 +30,11 @@ async def test_heartbeats_list_attempts_and_responses_extend_leases() -> None:
     async with WorkerHarness(scheduler, executor, SITE):
         claims = await dispatch_and_grant(scheduler)
         while now_s() < 100:
-            beat = await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))
-            assert beat.attempts[0].token == scheduler.make_token(claims.claims[0])
-            assert beat.free == 1
+            heartbeat = await scheduler.next_heartbeat(lambda heartbeat: bool(heartbeat.attempts))
+            assert heartbeat.attempts[0].token == scheduler.make_token(claims.claims[0])
+            assert heartbeat.free == 1
             sent_s = now_s()
-            await scheduler.extend(beat)
+            await scheduler.extend(heartbeat)
             await executor.wait_until(functools.partial(_extended, executor, sent_s + 30))
         assert not executor.stopped
         await scheduler.stop(claims.claims[0], "cancelled")
@@ -52,8 +52,8 @@ async def test_heartbeats_and_report_include_progress() -> None:
     executor.actions[0] = half
     async with WorkerHarness(scheduler, executor, SITE):
         await dispatch_and_grant(scheduler)
-        beat = await scheduler.next_heartbeat(lambda beat: any(held.progress for held in beat.attempts))
-        assert beat.attempts[0].progress == ProgressReport(fraction=0.5, message="half")
+        heartbeat = await scheduler.next_heartbeat(lambda heartbeat: any(held.progress for held in heartbeat.attempts))
+        assert heartbeat.attempts[0].progress == ProgressReport(fraction=0.5, message="half")
         over.set()
         assert (await scheduler.next_report()).progress == ProgressReport(fraction=0.5, message="half")
 
@@ -72,9 +72,9 @@ async def test_attempt_stops_unreported_before_unextended_lease_expires() -> Non
         await executor.wait_until(lambda: bool(executor.cleaned_up))
         assert executor.stopped == [(claims.claims[0].ref, "revoked")]
         assert 24 <= now_s() - began_s <= 25.1
-        await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))
-        beat = await scheduler.next_heartbeat(lambda beat: not beat.attempts)
-        assert beat.free == 2
+        await scheduler.next_heartbeat(lambda heartbeat: bool(heartbeat.attempts))
+        heartbeat = await scheduler.next_heartbeat(lambda heartbeat: not heartbeat.attempts)
+        assert heartbeat.free == 2
     assert scheduler.has_no_message(ReportBatch)
 
 
@@ -131,7 +131,15 @@ async def test_heartbeat_request_is_answered_immediately() -> None:
     async with WorkerHarness(scheduler, executor, SITE, load=lambda: 0.5):
         requested_s = now_s()
         await scheduler.request_heartbeats()
-        beat = await scheduler.next_heartbeat()
+        heartbeat = await scheduler.next_heartbeat()
         assert now_s() == requested_s
-        assert (beat.worker, beat.state, beat.slots, beat.free, beat.load) == ("w1", "up", 2, 2, 0.5)
-    assert (await scheduler.next_heartbeat(lambda beat: beat.state == "leaving")).instance_id == beat.instance_id
+        assert (heartbeat.worker, heartbeat.state, heartbeat.slots, heartbeat.free, heartbeat.load) == (
+            "w1",
+            "up",
+            2,
+            2,
+            0.5,
+        )
+    assert (
+        await scheduler.next_heartbeat(lambda heartbeat: heartbeat.state == "leaving")
+    ).instance_id == heartbeat.instance_id

@@ -42,9 +42,9 @@ async def test_restarted_worker_resends_spool_with_old_instance_id() -> None:
         again = await scheduler.next_reports()
         assert again == first
         assert again.instance_id != second.service.identity.instance_id
-        assert (await scheduler.next_heartbeat(lambda beat: bool(beat.attempts))).attempts[0].token == first.reports[
+        assert (await scheduler.next_heartbeat(lambda heartbeat: bool(heartbeat.attempts))).attempts[
             0
-        ].token
+        ].token == first.reports[0].token
         # A receipt for the earlier instance is accepted too.
         await scheduler.send_receipts(first.reports[0], instance_id=first.instance_id)
         await executor.wait_until(lambda: executor.cleaned_up == [first.reports[0].ref])
@@ -67,9 +67,9 @@ async def test_restarted_worker_recovers_attempts_of_previous_instance() -> None
     executor.recoverable = [Assignment(dispatch, SITE, token, InstanceId("old"), now_s() - 5, lambda *_: None)]
     async with WorkerHarness(scheduler, executor, SITE):
         await scheduler.request_heartbeats()
-        beat = await scheduler.next_heartbeat()
-        assert (beat.attempts[0].token, beat.free) == (token, 1)
-        await scheduler.extend(beat)
+        heartbeat = await scheduler.next_heartbeat()
+        assert (heartbeat.attempts[0].token, heartbeat.free) == (token, 1)
+        await scheduler.extend(heartbeat)
         await asyncio.sleep(20)  # Longer than both the old lease and the time allowed for reattaching.
         gate.set()
         reports = await scheduler.next_reports()
@@ -86,7 +86,7 @@ async def test_job_keeps_running_when_worker_stops() -> None:
         stopped_s = now_s()
     assert executor.stopped == [(claims.claims[0].ref, None)]
     assert now_s() == stopped_s
-    leaving = await scheduler.next_heartbeat(lambda beat: beat.state == "leaving")
+    leaving = await scheduler.next_heartbeat(lambda heartbeat: heartbeat.state == "leaving")
     assert [held.n for held in leaving.attempts] == [0]
 
 

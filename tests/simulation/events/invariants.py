@@ -80,9 +80,9 @@ class EventInvariantChecker:
             if (rows := self._query(f"SELECT * FROM {its}"))
         ]
         found += [
-            f"{what}: {has}, not {wanted}"
-            for what, (has, wanted) in self._get_actual_and_expected().items()
-            if has != wanted
+            f"{what}: {has}, not {expected}"
+            for what, (has, expected) in self._get_actual_and_expected().items()
+            if has != expected
         ]
         for run, task, has_succeeded, versions in self._query(_PRODUCERS):
             if versions != has_succeeded and run not in self._reopened:
@@ -108,12 +108,12 @@ class EventInvariantChecker:
         bodies = self._query_sorted("SELECT body FROM entries WHERE topic = ?", SUBSCRIPTION_TOPIC)
         events = [json.loads(line) for body in bodies for line in body.split("\n")]
         reported = Counter(
-            (one["run"], one.get("n"), one["state"]) for one in events if one["state"] in FINAL_TASK_STATES
+            (event["run"], event.get("n"), event["state"]) for event in events if event["state"] in FINAL_TASK_STATES
         )
         found = [f"the subscription misses {end}" for end in self._ends - reported]
         # A reopened task may finish again within a single commit.
         found += [f"the subscription repeats {end}" for end in reported - self._ends if end[0] not in self._reopened]
-        versions = sorted(one["offset"] for one in events if one["topic"] == "data")
+        versions = sorted(event["offset"] for event in events if event["topic"] == "data")
         retractions = "SELECT offset FROM versions WHERE state = 'retracted'"
         if versions != self._query_sorted(f"SELECT offset FROM versions UNION ALL {retractions}"):
             found.append(f"the subscription has the versions {versions}, and the store others")

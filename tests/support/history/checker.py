@@ -3,7 +3,7 @@
 There are five kinds of violation:
 
     lost        A run was accepted, but had not finished when the campaign ended.
-    doubled     One key has two runs, an attempt started twice, a `once` call started more often than it has attempts,
+    duplicated  One key has two runs, an attempt started twice, a `once` call started more often than it has attempts,
                 or a stored result does not come from the attempt that the store names.
     stuck       A task is unfinished in a finished run, or a job's process no longer belongs to any attempt.
     unexpected  A run ended in the wrong state, a submission was never answered, or two rows contradict each other.
@@ -80,32 +80,32 @@ class _HistoryChecker:
     def _on_end(self, entry: HistoryEntry) -> None:
         self._ended[entry["run"], entry["task"], entry["attempt"]] = entry["host"], entry["at"]
 
-    def _on_again(self, entry: HistoryEntry) -> None:
+    def _on_restarted(self, entry: HistoryEntry) -> None:
         self._restarts[entry["host"]].append(entry["at"])
 
-    def _on_heard(self, entry: HistoryEntry) -> None:
+    def _on_notified(self, entry: HistoryEntry) -> None:
         self._reported_states[entry["key"]].add(entry["state"])
 
-    def _on_over(self, entry: HistoryEntry) -> None:
+    def _on_fault_ended(self, entry: HistoryEntry) -> None:
         self.report.trials += entry.get("trials", 1)
 
     def _on_counted(self, entry: HistoryEntry) -> None:
         self.report.counts.update(entry["names"])
 
-    def _on_wrong(self, entry: HistoryEntry) -> None:
+    def _on_violation(self, entry: HistoryEntry) -> None:
         self.report.violations[entry.get("kind", "unexpected")].append(entry["text"])
 
     def _on_stored(self, entry: HistoryEntry) -> None:
         self._stored[entry["run"]] = entry
 
-    def _on_strays(self, entry: HistoryEntry) -> None:
+    def _on_stale_reports(self, entry: HistoryEntry) -> None:
         self.report.stale_reports = entry["count"]
 
     def _on_ended(self, entry: HistoryEntry) -> None:
         self._has_ended = True
         self.report.seconds = entry["at"] - (self._first_s or 0.0)
 
-    def _on_figure(self, entry: HistoryEntry) -> None:
+    def _on_metric(self, entry: HistoryEntry) -> None:
         name, value, limit = entry["name"], entry["value"], entry.get("limit")
         about = f"{name} of {entry.get('target', '?')}"
         if limit is not None:
@@ -127,14 +127,14 @@ class _HistoryChecker:
             if not runs:
                 found["unexpected"].append(f"{key}: submitted and never answered")
             if len(runs) > 1:
-                found["doubled"].append(f"{key} has {len(runs)} runs: {', '.join(sorted(runs))}")
+                found["duplicated"].append(f"{key} has {len(runs)} runs: {', '.join(sorted(runs))}")
             if self._by_events:
                 self._check_events(key, runs, expected)
             for run in runs if self._stored or not self._by_events else ():
                 self._check_run(key, run, expected)
         for (kind, run, task, attempt), times in self._starts.items():
             if kind == "job" and times > 1:
-                found["doubled"].append(f"attempt {run}/{task}/{attempt} started {times} times")
+                found["duplicated"].append(f"attempt {run}/{task}/{attempt} started {times} times")
         self.report.final_states.update(self._ends.values())
         self._count_overlaps()
 
@@ -142,7 +142,7 @@ class _HistoryChecker:
         for (run, task, attempt), (host, ended_s) in self._ended.items():
             if not attempt:
                 continue  # A function call does not know its attempt number.
-            began_s, next_s = (self._began.get((run, task, one)) for one in (attempt, attempt + 1))
+            began_s, next_s = (self._began.get((run, task, item)) for item in (attempt, attempt + 1))
             self.report.overlapped += next_s is not None and next_s < ended_s
             self.report.recovered += began_s is not None and any(
                 began_s < again_s < ended_s for again_s in self._restarts[host]
@@ -153,7 +153,7 @@ class _HistoryChecker:
         if runs and not ends:
             found["lost"].append(f"{key}: run {min(runs)} was accepted and never ended")
         elif len(ends) > 1:
-            found["doubled"].append(f"{key} ended as {' and as '.join(ends)}")
+            found["duplicated"].append(f"{key} ended as {' and as '.join(ends)}")
         elif runs:
             self._check_end(key, min(runs), ends[0], expected)
 
@@ -162,8 +162,8 @@ class _HistoryChecker:
             message = f"{key}: a client heard that run {run} is {self._ends[run]}, and the store has {state}"
             self.report.violations["unexpected"].append(message)
         elif state not in expected:
-            wanted = " or ".join(expected)
-            self.report.violations["unexpected"].append(f"{key}: run {run} is {state}; it should be {wanted}")
+            expected_text = " or ".join(expected)
+            self.report.violations["unexpected"].append(f"{key}: run {run} is {state}; it should be {expected_text}")
 
     def _check_run(self, key: str, run: str, expected: list[str]) -> None:
         found, row = self.report.violations, self._stored.get(run)
@@ -193,20 +193,20 @@ class _HistoryChecker:
             attempt - sum(unclaimed) > 1 or self._starts["call", run, name, 0] > 1
         )  # Direct calls need no claim, so their starts are counted instead.
         if self._forbids_retries and attempt > 1 and is_repeated:
-            found["doubled"].append(f"{run}/{name} was taken from a worker that lived: it has {attempt} attempts")
+            found["duplicated"].append(f"{run}/{name} was taken from a worker that lived: it has {attempt} attempts")
         if state not in FINAL:
             found["stuck"].append(f"{run}/{name} is {state} in a run that has ended")
         if state != "succeeded":
             return
         if kind == "job" and output != attempt:
-            found["doubled"].append(f"{run}/{name}: attempt {attempt} has the result of attempt {output}")
+            found["duplicated"].append(f"{run}/{name}: attempt {attempt} has the result of attempt {output}")
         if kind == "call" and name != "adds" and output != _get_expected_result(name, n):
             found["unexpected"].append(
                 f"{run}/{name} has the result {output}; {_get_expected_result(name, n)} is right"
             )
         if name in ("fourfold", "long") and kind == "call" and self._starts["call", run, name, 0] > attempt:
             times = self._starts["call", run, name, 0]
-            found["doubled"].append(f"the call {run}/{name} started {times} times in {attempt} attempts")
+            found["duplicated"].append(f"the call {run}/{name} started {times} times in {attempt} attempts")
 
 
 def _get_expected_result(name: str, n: int) -> int:

@@ -3,23 +3,23 @@
 Every entry has `at`, the seconds since boot (a clock that all virtual hosts of one machine share), and `what`, its
 type. The types and their other fields are:
 
-    campaign   name, seed, options. This is the first entry. `single` means that no task may need a second attempt.
-               `witness` names the source of the runs' final states: the store (the default), or `events`, in which
-               case the `stored` entries must agree with the events.
-    submitted  key, expected (the acceptable final states).
-    accepted   key, run.
-    start      kind (job or call), run, task, attempt, host. A call does not know its attempt number, and writes 0.
-    end        The same fields as `start`.
-    fault      name, target, trial. A trial began.
-    over       The same fields as `fault`, and the outcome of the trial.
-    again      target, host. A service that runs jobs was restarted.
-    figure     name, value, limit, trial, target. A measurement.
-    wrong      text. A violation that the campaign found itself.
-    counted    names. Each of these counters is incremented.
-    mail       text. An email that the mail server of the first head node received.
-    heard      key, state. A final state that was reported to a client.
-    stored     run, key, state, n, tasks (name, kind, state, attempt, output, cause). A run as stored at the end.
-    ended      faults, seconds. This is the last entry.
+    campaign     name, seed, options. This is the first entry. `single` means that no task may need a second attempt.
+                 `witness` names the source of the runs' final states: the store (the default), or `events`, in which
+                 case the `stored` entries must agree with the events.
+    submitted    key, expected (the acceptable final states).
+    accepted     key, run.
+    start        kind (job or call), run, task, attempt, host. A call does not know its attempt number, and writes 0.
+    end          The same fields as `start`.
+    fault        name, target, trial. A trial began.
+    fault_ended  The same fields as `fault`, and the outcome of the trial.
+    restarted    target, host. A service that runs jobs was restarted.
+    metric       name, value, limit, trial, target. A measurement.
+    violation    text. A violation that the campaign found itself.
+    counted      names. Each of these counters is incremented.
+    mail         text. An email that the mail server of the first head node received.
+    notified     key, state. A final state that was reported to a client.
+    stored       run, key, state, n, tasks (name, kind, state, attempt, output, cause). A run as stored at the end.
+    ended        faults, seconds. This is the last entry.
 
 Each entry is short and is appended in a single write, so entries never interleave. The `stored` entries are read with
 plain SQL, so that they do not depend on the code under test.

@@ -24,12 +24,12 @@ class TrialRecorder:
 
     def end_trial(self, fault: str, target: str, trial: int, **more: object) -> None:
         """Record the end of a trial."""
-        self.history.append("over", name=fault, target=target, trial=trial, **more)
+        self.history.append("fault_ended", name=fault, target=target, trial=trial, **more)
 
     def record_metric(self, name: str, value: float | None, *, target: str, limit: float | None = None) -> None:
         """Record a measurement. A value of `None` means that the event was not observed before the timeout."""
         rounded = None if value is None else round(value, 3)
-        self.history.append("figure", name=name, value=rounded, target=target, limit=limit)
+        self.history.append("metric", name=name, value=rounded, target=target, limit=limit)
 
     def count(self, *names: str) -> None:
         """Increment each of the named counters. The report shows the totals."""
@@ -37,7 +37,7 @@ class TrialRecorder:
 
     def record_violation(self, text: str, kind: str = "unexpected") -> None:
         """Record a violation that the checker cannot derive from the other entries."""
-        self.history.append("wrong", text=text, kind=kind)
+        self.history.append("violation", text=text, kind=kind)
 
     async def wait_for_start(
         self, matches: Callable[[HistoryEntry], bool], since_s: float, *, within_s: float = 30.0

@@ -35,7 +35,7 @@ class CampaignReport:
     stale_reports: int = 0
     """The number of late or foreign reports that were recorded but not applied."""
     violations: dict[str, list[str]] = field(
-        default_factory=lambda: {kind: [] for kind in ("lost", "doubled", "stuck", "unexpected", "late")}
+        default_factory=lambda: {kind: [] for kind in ("lost", "duplicated", "stuck", "unexpected", "late")}
     )
     metrics: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     counts: Counter[str] = field(default_factory=Counter)
@@ -78,12 +78,12 @@ class CampaignReport:
             "runs": self.runs,
             **{end: self.final_states[end] for end in FINAL_STATES},
             "tasks": self.tasks,
-            "placed_anew": self.requeued,
-            "taken_back": self.recovered,
-            "ran_on": self.overlapped,
+            "requeued": self.requeued,
+            "recovered": self.recovered,
+            "overlapped": self.overlapped,
             "poisoned": self.poisoned,
-            "strays": self.stale_reports,
-            "figures": metrics,
+            "stale_reports": self.stale_reports,
+            "metrics": metrics,
             "seconds": round(self.seconds, 1),
         }
 
@@ -93,8 +93,8 @@ class CampaignReport:
         rows = [("trials", f"{self.trials}"), *((kind, f"{len(values)}") for kind, values in self.violations.items())]
         rows += [("failures below (95 %)", bound), ("runs, tasks", f"{self.runs:,}, {self.tasks:,}")]
         rows += [("ended as", ", ".join(f"{end} {self.final_states[end]:,}" for end in FINAL_STATES))]
-        rows += [("taken back by a new worker", f"{self.recovered:,}")]
-        rows += [("tasks placed anew", f"{self.requeued:,}"), ("of which ran on meanwhile", f"{self.overlapped:,}")]
+        rows += [("recovered by a new worker", f"{self.recovered:,}")]
+        rows += [("tasks requeued", f"{self.requeued:,}"), ("of which kept running", f"{self.overlapped:,}")]
         rows += [("quarantined as poison", f"{self.poisoned:,}")]
         rows += [("late reports, not applied", f"{self.stale_reports:,}")]
         rows += [(name.replace("_", " "), f"{count:,}") for name, count in sorted(self.counts.items())]

@@ -25,11 +25,14 @@ async def deploy_workflows(store: Store, workflows: Iterable[Mapping[str, Any]],
 
 
 def _write_deployments(definitions: Sequence[WorkflowDefinition], since: datetime, tx: Transaction) -> list[str]:
-    shards, names = len(tx.shards.list_all()), [build_schedule_name("default", one.name) for one in definitions]
+    shards, names = (
+        len(tx.shards.list_all()),
+        [build_schedule_name("default", definition.name) for definition in definitions],
+    )
     homes = [(get_schedule_shard(name, shards), name) for name in names]
     tx.write(
         ChangeSet(
-            runs=RunChanges(definitions=[build_definition_row(one, since) for one in definitions]),
+            runs=RunChanges(definitions=[build_definition_row(definition, since) for definition in definitions]),
             schedules=ScheduleChanges(refreshes=homes),
         )
     )

@@ -108,8 +108,8 @@ def branches(history: str) -> WorkflowDict:
         "even": {"needs": [{"task": "way", "case": "even"}], **short},
         "odd": {"needs": [{"task": "way", "case": "odd"}], **short},
         "fails": _make_job(history, "note end; exit 4"),
-        "mends": {"needs": [{"task": "fails", "on": "failed"}], "handles_failure": True, **short},
-        "last": {"needs": ["even", "odd", "mends"], "join": "none_failed", **_make_last_job(history)},
+        "repairs": {"needs": [{"task": "fails", "on": "failed"}], "handles_failure": True, **short},
+        "last": {"needs": ["even", "odd", "repairs"], "join": "none_failed", **_make_last_job(history)},
     }
     return _make_workflow("branches", tasks)
 
@@ -120,7 +120,7 @@ def maps(history: str) -> WorkflowDict:
     item = _make_job(history, 'echo "$ITEM" >"$WARRENER_OUTPUT"; note end; ', env={"ITEM": "{{ item }}"})
     made = {"MADE": "{{ tasks.each.output | join(' ') }}"}
     tasks = {
-        "each": {"for_each": [int(one) for one in _ITEMS.split()], **item},
+        "each": {"for_each": [int(item) for item in _ITEMS.split()], **item},
         "last": _make_last_job(history, f'[ "$MADE" = "{_ITEMS}" ] || exit 9; ', env=made),
     }
     return _make_workflow("maps", tasks)
@@ -177,12 +177,12 @@ def large(history: str) -> WorkflowDict:
     A switch skips all but a few of the calls.
     """
     first = _make_job(history, _RESULT + '[ "$WARRENER_ATTEMPT" -gt 1 ] || exit "$CODE"')
-    way = {"needs": ["first"], "switch": {"cases": {"params.n < 0": "most"}, "default": "few"}}
+    branch = {"needs": ["first"], "switch": {"cases": {"params.n < 0": "most"}, "default": "few"}}
     some = {
         f"t{n}": {"needs": [{"task": "way", "case": "most" if n % 500 else "few"}], **_make_plain_call(n)}
         for n in range(5_000)
     }
-    return _make_workflow("large", {"first": first, "way": way, **some})
+    return _make_workflow("large", {"first": first, "way": branch, **some})
 
 
 @cache

@@ -165,7 +165,7 @@ class RabbitMQNode:
     def add_user(self, url: str, name: str, *, configure: str, write: str, read: str) -> str:
         """Create a user with these permissions in the virtual host of `url`, and return the URL for that user."""
         vhost = url.rpartition("/")[2]
-        allowed = ", ".join(f'<<"{one}">>'.replace("\\", "\\\\") for one in (configure, write, read))
+        allowed = ", ".join(f'<<"{item}">>'.replace("\\", "\\\\") for item in (configure, write, read))
         self.ctl(
             "eval",
             f'begin rabbit_auth_backend_internal:add_user(<<"{name}">>, <<"{PASSWORD}">>, <<"tests">>),'

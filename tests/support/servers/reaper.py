@@ -63,8 +63,8 @@ def list_survivors(leaders: dict[int, int]) -> set[int]:
     """Return the live processes of the sessions, and their descendants. `leaders` maps session IDs to start times."""
     seen = {int(name): one for name in os.listdir("/proc") if name.isdigit() and (one := _read_process_info(int(name)))}  # noqa: PTH208
     reused_pids = {pid for pid, started in leaders.items() if pid in seen and seen[pid].started != started}
-    left = {pid for pid, one in seen.items() if one.session in leaders.keys() - reused_pids}
-    while more := {pid for pid, one in seen.items() if one.parent in left} - left:
+    left = {pid for pid, item in seen.items() if item.session in leaders.keys() - reused_pids}
+    while more := {pid for pid, item in seen.items() if item.parent in left} - left:
         left |= more
     return left
 

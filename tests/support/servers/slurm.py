@@ -20,7 +20,7 @@ _ACCOUNTING_PACKAGES = "slurmdbd mariadb-server"
 _SBIN = (Path("/usr/sbin"),)
 _SLURMDBD_CONFIGURATION = """\
 AuthType=auth/munge
-AuthInfo=socket={folder}/munge/socket
+AuthInfo=socket={directory}/munge/socket
 DbdHost={host}
 DbdAddr={address}
 DbdPort={port}
@@ -31,7 +31,7 @@ StoragePort={database_port}
 StorageUser=slurm
 StoragePass={password}
 StorageLoc=slurm
-PidFile={folder}/slurmdbd.pid
+PidFile={directory}/slurmdbd.pid
 """
 
 
@@ -101,7 +101,7 @@ class SlurmAccounting:
         configuration = self._directory / "slurmdbd.conf"
         configuration.touch(0o600)
         text = _SLURMDBD_CONFIGURATION.format(
-            folder=self._directory, host=self._host, address=HOST, port=self._port, password=password,
+            directory=self._directory, host=self._host, address=HOST, port=self._port, password=password,
             database_port=self._database_port,
         )  # fmt: skip
         configuration.write_text(text)
@@ -116,17 +116,17 @@ SlurmctldHost={host}({address})
 SlurmctldPort={port}
 SlurmUser=root
 AuthType=auth/munge
-AuthInfo=socket={folder}/munge/socket,cred_expire={requeue_s}
+AuthInfo=socket={directory}/munge/socket,cred_expire={requeue_s}
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 JobAcctGatherType=jobacct_gather/none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core_Memory
-StateSaveLocation={folder}/state
-SlurmdSpoolDir={folder}/spool-%n
-SlurmctldPidFile={folder}/slurmctld.pid
-SlurmdPidFile={folder}/slurmd-%n.pid
+StateSaveLocation={directory}/state
+SlurmdSpoolDir={directory}/spool-%n
+SlurmctldPidFile={directory}/slurmctld.pid
+SlurmdPidFile={directory}/slurmd-%n.pid
 SlurmdParameters=config_overrides
 SchedulerParameters=sched_min_interval=20000,batch_sched_delay=0
 ReturnToService=2
@@ -211,7 +211,7 @@ class SlurmServer:
         ports = [find_free_port() for _ in range(self._nodes)]
         names = [f"n{number}" for number in range(1, self._nodes + 1)]
         text = _CONFIGURATION.format(
-            host=_get_hostname(), address=HOST, port=find_free_port(), folder=self.directory,
+            host=_get_hostname(), address=HOST, port=find_free_port(), directory=self.directory,
             nodes=",".join(names), ports=",".join(map(str, ports)), cpus=self._cpus, more=self._extra_config,
             requeue_s=self._requeue_s,
         )  # fmt: skip

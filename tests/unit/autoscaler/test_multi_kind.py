@@ -57,9 +57,9 @@ class Worker:
         self._owner = FakeScheduler()
         self._n = 0
 
-    def record_demand(self, **wanted: int) -> None:
+    def record_demand(self, **demand: int) -> None:
         task_queues = {
-            task_queue: QueueDemand(in_flight=0, ready=number, queued=number) for task_queue, number in wanted.items()
+            task_queue: QueueDemand(in_flight=0, ready=number, queued=number) for task_queue, number in demand.items()
         }
         self.multi_kind_worker.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
 

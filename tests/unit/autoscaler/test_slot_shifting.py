@@ -40,7 +40,7 @@ def as_single_worker_demand(held: dict[str, int], demands: dict[str, SlotDemand]
 
 
 def make_demands(**slots: int) -> dict[str, SlotDemand]:
-    return {task_queue: SlotDemand(wanted) for task_queue, wanted in slots.items()}
+    return {task_queue: SlotDemand(demand) for task_queue, demand in slots.items()}
 
 
 def test_idle_queue_gives_all_but_its_minimum_to_queue_with_backlog() -> None:
@@ -150,11 +150,11 @@ def test_donor_queue_does_not_end_up_as_short_as_recipient_was(
 
 
 @given(st.randoms(), st.integers(2, 12), st.dictionaries(st.sampled_from(NAMES[:3]), st.integers(0, 200), min_size=1))
-def test_fleet_of_many_workers_converges(rng: Random, workers: int, wanted: dict[str, int]) -> None:
+def test_fleet_of_many_workers_converges(rng: Random, workers: int, demand: dict[str, int]) -> None:
     fleet = [{"env": 2, "stage": 2, "job": 2} for _ in range(workers)]
     for _ in range(60):
         demands = {
-            task_queue: SlotDemand(wanted.get(task_queue, 0), slots=sum(held[task_queue] for held in fleet))
+            task_queue: SlotDemand(demand.get(task_queue, 0), slots=sum(held[task_queue] for held in fleet))
             for task_queue in ("env", "stage", "job")
         }
         after = [rebalance_slots(held, QUEUE_BOUNDS, demands, random_offset=min(rng.random(), 0.999)) for held in fleet]

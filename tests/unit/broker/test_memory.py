@@ -70,19 +70,19 @@ async def test_a_busy_queue_does_not_starve_another_of_the_same_subscription():
 async def test_publishing_in_a_loop_lets_others_run():
     broker = MemoryBroker()
     await broker.declare([JOBS])
-    others_turns = 0
+    other_turns = 0
 
     async def other() -> None:
-        nonlocal others_turns
+        nonlocal other_turns
         while True:
-            others_turns += 1
+            other_turns += 1
             await asyncio.sleep(0)
 
     task = asyncio.create_task(other())
     for number in range(1000):
         await broker.publish(make_dispatch(str(number)))
     task.cancel()
-    assert others_turns > 10
+    assert other_turns > 10
 
 
 async def test_broker_state_is_discarded_with_last_connection_to_url():

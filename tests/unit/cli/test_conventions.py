@@ -47,7 +47,9 @@ def _commands(
 
 
 def test_every_command_has_json_option_or_listed_exemption() -> None:
-    without = {name for name, params in _commands() if "--json" not in {one for param in params for one in param.opts}}
+    without = {
+        name for name, params in _commands() if "--json" not in {item for param in params for item in param.opts}
+    }
     assert without == WITHOUT_JSON.keys()
 
 

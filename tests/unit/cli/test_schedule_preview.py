@@ -34,7 +34,7 @@ def test_schedule_from_other_project_fires_at_intended_times(case: dict[str, Any
             preview(*args)
         return
     result = preview(*args, "--json")
-    occurrences = [one.removesuffix(":00Z") + "Z" for one in json.loads(result.stdout)["occurrences"]]
+    occurrences = [item.removesuffix(":00Z") + "Z" for item in json.loads(result.stdout)["occurrences"]]
     found = {"fires": occurrences, "count": len(occurrences), "first": occurrences[0], "last": occurrences[-1]}
     assert found | case == case | found
     assert ("warning" in result.stderr) == case.get("warned", False)

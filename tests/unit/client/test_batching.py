@@ -63,7 +63,7 @@ async def test_request_error_is_raised_for_every_run_in_batch() -> None:
     async def unavailable(_request: HttpRequest) -> Any:
         raise GatewayUnavailableError("away")
 
-    assert [type(one) for one in await submit_concurrently(SubmissionBatcher(unavailable), "a", "b")] == [
+    assert [type(result) for result in await submit_concurrently(SubmissionBatcher(unavailable), "a", "b")] == [
         GatewayUnavailableError
     ] * 2
 
@@ -93,7 +93,9 @@ async def test_unexpected_error_is_raised_to_each_submitter() -> None:
     async def broken(_request: HttpRequest) -> Any:
         raise RuntimeError("broken")
 
-    assert [type(one) for one in await submit_concurrently(SubmissionBatcher(broken), "a", "b")] == [RuntimeError] * 2
+    assert [type(result) for result in await submit_concurrently(SubmissionBatcher(broken), "a", "b")] == [
+        RuntimeError
+    ] * 2
 
 
 async def test_submission_cancelled_before_sending_is_not_sent() -> None:
@@ -124,6 +126,6 @@ async def test_workflow_error_that_resembles_run_index_fails_whole_batch() -> No
     async def strict(_request: HttpRequest) -> Any:
         raise InvalidWorkflowError(["runs[5]: unknown field 'runs[5]'"])
 
-    assert [type(one) for one in await submit_concurrently(SubmissionBatcher(strict), "a", "b")] == [
+    assert [type(result) for result in await submit_concurrently(SubmissionBatcher(strict), "a", "b")] == [
         InvalidWorkflowError
     ] * 2

@@ -159,7 +159,7 @@ def test_branches_built_in_python_match_yaml() -> None:
     one = wf.call("x.y", name="one", needs=[kind.case("one")])
     rest = wf.call("x.y", name="rest", needs=[kind.case("two", "other")])
     wf.call("x.y", name="after", needs=[one, rest], task={"join": "none_failed"})
-    wf.call("x.y", name="mend", needs=[one.failed], task={"handles_failure": True, "when": one.state == "failed"})
+    wf.call("x.y", name="repair", needs=[one.failed], task={"handles_failure": True, "when": one.state == "failed"})
     wf.call("x.y", name="last", needs=[one.done, rest.skipped], task={"join": "any", "allow_failure": True})
     text = """
         workflow: branches
@@ -169,7 +169,7 @@ def test_branches_built_in_python_match_yaml() -> None:
           one: {needs: [{task: kind, case: one}], call: {function: x.y}}
           rest: {needs: [{task: kind, case: [two, other]}], call: {function: x.y}}
           after: {needs: [one, rest], join: none_failed, call: {function: x.y}}
-          mend:
+          repair:
             needs: [{task: one, on: failed}]
             handles_failure: true
             when: "{{ (tasks.one.state == 'failed') }}"
@@ -185,7 +185,7 @@ def test_branches_built_in_python_match_yaml() -> None:
 
 def test_condition_operators_evaluate_as_in_python() -> None:
     wf = Workflow("w", params={"n": 3, "name": "it's {{ 1 }}", "none": None})
-    n, name, none = (wf.params[one] for one in ("n", "name", "none"))
+    n, name, none = (wf.params[item] for item in ("n", "name", "none"))
     holds = [n > 2, n >= 3, ~(n < 3), n <= 3, n != 4, name == "it's {{ 1 }}", none == None, (n > 5) | (n == 3.0)]  # noqa: E711
     for number, condition in enumerate(holds):
         wf.call("x.y", name=f"t{number}", task={"when": condition & True})
@@ -224,7 +224,9 @@ def test_job_application_built_in_python_matches_yaml() -> None:
 
 def test_every_yaml_field_is_available_in_python() -> None:
     text = {name: [name] for name in TaskFieldsSpec.model_fields}
-    assert Workflow("w").task("a", **text).to_dict() == {name.removeprefix("task_"): one for name, one in text.items()}
+    assert Workflow("w").task("a", **text).to_dict() == {
+        name.removeprefix("task_"): item for name, item in text.items()
+    }
     by_methods = {"workflow", "tasks", "finally_tasks", "workflows"}
     assert WorkflowFieldsSpec.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {
         "name"

@@ -31,5 +31,5 @@ def test_misspelt_plugin_setting_gets_suggestion(monkeypatch: pytest.MonkeyPatch
 
 def test_config_show_explains_plugin_setting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_AUTOSCALER", "rules.yaml")
-    shown = json.loads(CliRunner().invoke(app, ["config", "show", "autoscaler", "--json"]).stdout)
-    assert (shown["value"], "autoscaling rules" in shown["meaning"]) == ("rules.yaml", True)
+    output = json.loads(CliRunner().invoke(app, ["config", "show", "autoscaler", "--json"]).stdout)
+    assert (output["value"], "autoscaling rules" in output["meaning"]) == ("rules.yaml", True)

@@ -26,7 +26,7 @@ def url_with(password: str, user: str = "doe") -> str:
 
 @pytest.mark.parametrize("password", [*ACCEPTED, "ses@ame", "80/a'me", "ses//ame"], ids=lambda password: password[:12])
 def test_password_is_redacted_in_logs_and_alerts(password):
-    text, displayed = (f"cannot reach {url_with(one)} as me@here" for one in (password, "***"))
+    text, displayed = (f"cannot reach {url_with(item)} as me@here" for item in (password, "***"))
     assert hide_passwords(None, "info", text) == displayed
     assert redact_secrets(text) == displayed
 

@@ -53,7 +53,7 @@ def simulate_day(cluster: ClusterHarness, created_s: dict[str, float]) -> None:
         cluster.run_for(created_s[pending[0]] - cluster.now_s)
         harness.transact(announce_next)
         run_sync(processor.step())
-    cluster.run_for(WITHIN_S, until=lambda: sum(one.dispatch.task_name == "due" for one in cluster.starts) == DUE)
+    cluster.run_for(WITHIN_S, until=lambda: sum(start.dispatch.task_name == "due" for start in cluster.starts) == DUE)
 
 
 @pytest.mark.timeout(60 + GRANULES // 5)
@@ -69,10 +69,10 @@ def test_no_granule_misses_deadline_while_bulk_work_progresses() -> None:
 
     simulate_day(cluster, created_s)
 
-    due = [one for one in cluster.starts if one.dispatch.task_name == "due"]
-    assert sorted(one.dispatch.body["argv"][2] for one in due) == sorted(created_s)
-    slowest_s = max(one.ends_s - created_s[one.dispatch.body["argv"][2]] for one in due)
-    bulk_s = [one.at_s for one in cluster.starts if one.dispatch.task_name != "due" and one.at_s < DAY_S]
+    due = [start for start in cluster.starts if start.dispatch.task_name == "due"]
+    assert sorted(item.dispatch.body["argv"][2] for item in due) == sorted(created_s)
+    slowest_s = max(item.ends_s - created_s[item.dispatch.body["argv"][2]] for item in due)
+    bulk_s = [start.at_s for start in cluster.starts if start.dispatch.task_name != "due" and start.at_s < DAY_S]
     max_gap_s = max(after - before for before, after in pairwise([*bulk_s, DAY_S]))
     # Print the measurements so that they appear in the test log.
     print(f"{DUE} due, the slowest in {slowest_s:.0f} s; {len(bulk_s)} of the bulk, {max_gap_s:.0f} s apart at most")  # noqa: T201

@@ -22,7 +22,7 @@ def start_in_child_run(events_harness: EventsHarness, task: Any, name: str = "w"
 
 def args(events_harness: EventsHarness) -> list[Any]:
     events_harness.advance_and_settle()
-    return [one.body["args"] for one in events_harness.list_in_flight()]
+    return [attempt.body["args"] for attempt in events_harness.list_in_flight()]
 
 
 @TASK_OR_ITEM
@@ -137,7 +137,7 @@ def test_waiting_item_does_not_count_against_max_parallel(events_harness: Events
     events_harness.start_run(
         {"a": call(for_each=[1, 2, 3], awaits={"dataset": "d/{{ item }}"})}, top={"max_parallel": 1}
     )
-    assert [one.task_name for one in events_harness.dispatches] == ["a[2]"]
+    assert [dispatch.task_name for dispatch in events_harness.dispatches] == ["a[2]"]
 
 
 def test_finally_tasks_do_not_wait_for_workflow_conditions(events_harness: EventsHarness) -> None:
@@ -247,7 +247,7 @@ def deploy_and_announce(events_harness: EventsHarness, *paths: str, **on: Any) -
 def list_consumed_announcements(events_harness: EventsHarness) -> list[str]:
     events_harness.advance_and_settle(minutes=2)
     runs = (json.loads(run.params)["got"] for run in events_harness.list_runs_of("w"))
-    return [" ".join("{dataset}/{partition}".format(**one) for one in got) for got in runs]
+    return [" ".join("{dataset}/{partition}".format(**item) for item in got) for got in runs]
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ def test_subscription_receives_events_for_tasks_ended_by_skip(
     events_harness.finish_attempts(cause="error")
     with force_chunking(monkeypatch):
         events_harness.send_command(run, "skip", tasks=["a"], succeeded=False)
-    assert sorted(one["task"] for one in events_harness.client.poll_events("all").events) == ["a", "b"]
+    assert sorted(event["task"] for event in events_harness.client.poll_events("all").events) == ["a", "b"]
 
 
 def test_no_wait_is_lost_by_crash_between_chunks(

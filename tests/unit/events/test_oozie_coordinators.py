@@ -46,7 +46,9 @@ def inputs(**events: str) -> str:
         tags = ["start-instance", "end-instance"] if ".." in calls else ["instance"]
         return "".join(f"<{tag}>${{coord:{one}}}</{tag}>" for tag, one in zip(tags, calls.split(".."), strict=True))
 
-    every = "".join(f'<data-in name="{name}" dataset="d">{instances(one)}</data-in>' for name, one in events.items())
+    every = "".join(
+        f'<data-in name="{name}" dataset="d">{instances(event)}</data-in>' for name, event in events.items()
+    )
     return f"<input-events>{every}</input-events>"
 
 
@@ -61,9 +63,9 @@ def announce_days(events_harness: EventsHarness, *days: str) -> list[str]:
     for day in days:
         events_harness.client.announce(f"d/2026-{day[:2]}-{day[2:]}T00:00Z")
     events_harness.settle()
-    while any(one.body["argv"] == ["true"] for one in events_harness.list_in_flight()):
+    while any(attempt.body["argv"] == ["true"] for attempt in events_harness.list_in_flight()):
         events_harness.finish_attempts()
-    return [one.body["argv"][-1] for one in events_harness.list_in_flight()]
+    return [attempt.body["argv"][-1] for attempt in events_harness.list_in_flight()]
 
 
 @pytest.mark.parametrize(
@@ -76,9 +78,9 @@ def test_apache_examples_wait_for_three_done_flags_and_announce_output(
     assert made.definition["tasks"]["action"].get("deadline") == ("30m" if "sla" in file else None)
     deploy_and_advance(events_harness, made)
     assert not events_harness.list_in_flight()
-    assert sorted(f"{one.location}/{one.done_marker}" for one in events_harness.answer_sensor_checks("present")) == [
-        f"file:///user/ada/x/input-data/rawLogs/2026/03/01/{time}/_SUCCESS" for time in ("12/20", "12/40", "13/00")
-    ]
+    assert sorted(
+        f"{result.location}/{result.done_marker}" for result in events_harness.answer_sensor_checks("present")
+    ) == [f"file:///user/ada/x/input-data/rawLogs/2026/03/01/{time}/_SUCCESS" for time in ("12/20", "12/40", "13/00")]
     announce_days(events_harness)
     events_harness.finish_attempts()
     assert (
@@ -161,7 +163,7 @@ def test_frequency_is_converted_to_schedule(tmp_path: Path, every: str, fields: 
 )  # fmt: skip
 def test_unsupported_line_is_reported_and_action_fails(tmp_path: Path, parts: str, description: str) -> None:
     made = import_coordinator(tmp_path, parts)
-    assert [str(one.line) for one in made.report if one.status == "unsupported"] == ["c.xml:4"]
+    assert [str(item.line) for item in made.report if item.status == "unsupported"] == ["c.xml:4"]
     assert description in made.definition["tasks"]["action"]["job"]["shell"]
 
 
@@ -183,7 +185,9 @@ def test_concurrency_control_limits_runs(events_harness: EventsHarness, tmp_path
     announce_days(events_harness, "0301")
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
-    assert [one.state for one in events_harness.list_occurrences("default/c")] == ["started"] * 4 + ["waiting"]
+    assert [occurrence.state for occurrence in events_harness.list_occurrences("default/c")] == ["started"] * 4 + [
+        "waiting"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -202,7 +206,7 @@ def test_execution_and_throttle_controls_determine_queue(
     events_harness.advance_and_settle(hours=4)
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
-    assert [one.state for one in events_harness.list_occurrences("default/c")] == states.split()
+    assert [occurrence.state for occurrence in events_harness.list_occurrences("default/c")] == states.split()
 
 
 def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp_path: Path) -> None:
@@ -211,11 +215,11 @@ def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp
     <property><name>value</name><value>%s</value></property></configuration></coordinator>"""
     members = "".join(member % (name, name != "off", name) for name in ("a", "b", "off"))
     (tmp_path / "b.xml").write_text(f'<bundle-app name="all">{members}</bundle-app>')
-    for one in import_application(
+    for item in import_application(
         "b.xml", ConfinedDirectory(tmp_path), given=GIVEN | {"every": "60", "zone": "UTC"}
     ).bundle:
-        events_harness.client.deploy(one)
-    assert [one.workflow for one in events_harness.client.pause_schedules("all")] == ["all-a", "all-b"]
+        events_harness.client.deploy(item)
+    assert [item.workflow for item in events_harness.client.pause_schedules("all")] == ["all-a", "all-b"]
     events_harness.add_workers(make_job_worker("j", slots=9))
     events_harness.advance_and_settle(hours=1)
     assert announce_days(events_harness) == ["x"]

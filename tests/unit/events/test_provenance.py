@@ -46,18 +46,18 @@ def run(events_harness: EventsHarness) -> str:
 
 
 def entities(events_harness: EventsHarness, run: str) -> dict[str, Any]:
-    return {one["@id"]: one for one in events_harness.client.get_provenance(run)["@graph"]}
+    return {item["@id"]: item for item in events_harness.client.get_provenance(run)["@graph"]}
 
 
 def test_crate_includes_attempts_workers_environments_and_dataset_versions(
     events_harness: EventsHarness, run: str
 ) -> None:
     crate = entities(events_harness, run)
-    failed, second = (crate[one["@id"]] for one in crate["#control/fit"]["object"])
+    failed, second = (crate[item["@id"]] for item in crate["#control/fit"]["object"])
     assert (failed["error"], second["actionStatus"]) == ("exit: 3: broken", "http://schema.org/CompletedActionStatus")
     assert crate[second["location"]["@id"]]["name"] == "north"
     assert "numpy" in crate[second["object"]["@id"]]["description"]
-    assert {crate[one["@id"]]["name"] for one in crate["workflow.json"]["step"]} == {
+    assert {crate[item["@id"]]["name"] for item in crate["workflow.json"]["step"]} == {
         "fit",
         "python",
         "each",
@@ -71,10 +71,12 @@ def test_crate_includes_attempts_workers_environments_and_dataset_versions(
 
 def test_prov_json_contains_same_relations(events_harness: EventsHarness, run: str) -> None:
     prov = events_harness.client.get_provenance(run, "prov-json")
-    labels = {key: one.get("prov:label") for sort in ("entity", "activity", "agent") for key, one in prov[sort].items()}
+    labels = {
+        key: item.get("prov:label") for sort in ("entity", "activity", "agent") for key, item in prov[sort].items()
+    }
 
     def related(sort: str) -> list[list[str]]:
-        return [[labels[key] for key in one.values()] for one in prov[sort].values()]
+        return [[labels[key] for key in item.values()] for item in prov[sort].values()]
 
     assert related("wasDerivedFrom") == [["map/1", "raw/1"]]
     assert related("wasGeneratedBy") == [["map/1", "a, attempt 1"]]
@@ -106,7 +108,7 @@ def test_secrets_and_tokens_are_redacted(events_harness: EventsHarness) -> None:
     args = {"t": "{{ defer_token }}", "argv": ["--password", "hush-1", "https://me:hush-2@host/seen?sig=hush-3"]}
     tasks = {"a": call(args=args, defer=True), "b": call(args={"x": "{{ params.api_key }}"})}
     run = events_harness.start_run(tasks, top={"params": {"api_key": "hush-4"}}, params={"api_key": "hush-5"})
-    (token,) = (one.body["args"]["t"] for one in events_harness.list_in_flight() if "t" in one.body["args"])
+    (token,) = (attempt.body["args"]["t"] for attempt in events_harness.list_in_flight() if "t" in attempt.body["args"])
     events_harness.finish_attempts(cause="error", message=f"told {token} and hush-5")
     for form in ("ro-crate", "prov-json"):
         text = json.dumps(events_harness.client.get_provenance(run, form))

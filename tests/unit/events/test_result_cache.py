@@ -84,7 +84,7 @@ def test_follower_takes_over_from_blocked_leader(events_harness: EventsHarness, 
     if obstacle in ("retry", "pause"):  # In these cases the follower has already seen the leader running.
         events_harness.finish_attempts(leader, cause="error" if obstacle == "retry" else "lost")
     events_harness.advance_and_settle(seconds=6)
-    assert [one.run for one in events_harness.list_in_flight() if one.task_name == "a"] == [follower]
+    assert [attempt.run for attempt in events_harness.list_in_flight() if attempt.task_name == "a"] == [follower]
     events_harness.finish_attempts(follower, output=7)
     if obstacle == "retry":
         events_harness.advance_and_settle(minutes=2)
@@ -148,7 +148,7 @@ def test_leader_keeps_key_after_lost_attempt_which_is_counted_separately(events_
     leader, _ = submit_cached(events_harness), submit_cached(events_harness)
     events_harness.finish_attempts(cause="lost")
     events_harness.crash()
-    assert [one.run for one in events_harness.list_in_flight()] == [leader]
+    assert [attempt.run for attempt in events_harness.list_in_flight()] == [leader]
     events_harness.finish_attempts()
     assert (counts(events_harness), events_harness.client.get_cache_stats().lost) == ((0, 1, 1), 1)
 
@@ -212,7 +212,9 @@ def square_all(events_harness: EventsHarness, tasks: Any, top: Any = None) -> li
     while events_harness.list_in_flight():
         events_harness.finish_attempts()
     assert events_harness.get_run(run).state == "succeeded"
-    return sorted(one.body["args"]["n"] for one in events_harness.dispatches[before:] if one.body.get("args"))
+    return sorted(
+        dispatch.body["args"]["n"] for dispatch in events_harness.dispatches[before:] if dispatch.body.get("args")
+    )
 
 
 @pytest.mark.parametrize("shape", ["map", "wide map", "chain", "sub-workflows", "chain of sub-workflows", "nested"])
@@ -286,7 +288,7 @@ def test_only_one_task_recreates_missing_cached_files(events_harness: EventsHarn
     events_harness.finish_attempts(events_harness.start_run(tasks))
     runs = [events_harness.start_run(tasks) for _ in range(2)]
     events_harness.finish_attempts(cause="error", message="gone")
-    assert ["argv" in one.body for one in events_harness.list_in_flight()] == [True]
+    assert ["argv" in attempt.body for attempt in events_harness.list_in_flight()] == [True]
     events_harness.finish_attempts(output=2)
     events_harness.finish_attempts()
     assert (

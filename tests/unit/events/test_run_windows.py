@@ -187,7 +187,7 @@ def test_priority_is_inherited_transitively_until_waiting_task_is_cancelled(even
     assert (events_harness.get_task(first).priority, events_harness.get_task(first).deadline_at) == (1, NEVER)
     events_harness.start_run(urgent)
     events_harness.add_workers(make_job_worker("j", slots=3))
-    assert [one.run for one in events_harness.dispatches] == [first, bulk, other]
+    assert [dispatch.run for dispatch in events_harness.dispatches] == [first, bulk, other]
 
 
 def test_at_least_applies_even_if_members_are_ignored(events_harness: EventsHarness) -> None:

@@ -18,7 +18,10 @@ def source(events_harness: EventsHarness, **rule: Any) -> None:
 def ingest_and_get_outcomes(events_harness: EventsHarness, *bodies: str) -> list[str]:
     events_harness.client.ingest("s", bodies)
     events_harness.advance_and_settle()
-    return [one.outcome for one in reversed(events_harness.client.list_deliveries("source", "s", limit=len(bodies)))]
+    return [
+        delivery.outcome
+        for delivery in reversed(events_harness.client.list_deliveries("source", "s", limit=len(bodies)))
+    ]
 
 
 @pytest.mark.parametrize(
@@ -122,12 +125,12 @@ def test_subscriber_resumes_at_any_offset_and_gets_error_if_events_expired(event
     events_harness.crash()
     events_harness.finish_attempts()
     events = events_harness.client.poll_events("all").events
-    reported = "runs running, tasks running, data announced, tasks succeeded, runs succeeded"
-    assert ", ".join("{topic} {state}".format(**one) for one in events) == reported
+    summary = "runs running, tasks running, data announced, tasks succeeded, runs succeeded"
+    assert ", ".join("{topic} {state}".format(**event) for event in events) == summary
     assert len(events_harness.client.poll_events("some").events) == 1
     events_harness.advance_and_settle(hours=24)
-    for n, one in enumerate(events, 1):
-        assert events_harness.client.poll_events("all", after=one["offset"]).events == events[n:]
+    for n, event in enumerate(events, 1):
+        assert events_harness.client.poll_events("all", after=event["offset"]).events == events[n:]
     events_harness.advance_and_settle(hours=2)
     assert events_harness.client.poll_events("all", after=events[-1]["offset"]).events == []
     with pytest.raises(InvalidRequestError, match="have expired"):

@@ -25,13 +25,13 @@ def announce(events_harness: EventsHarness, *paths: str, interval_s: float = 1) 
 
 def list_consumed_announcements(events_harness: EventsHarness) -> list[str]:
     return [
-        " ".join("{dataset}/{partition}".format(**one) for one in json.loads(run.params)["got"])
+        " ".join("{dataset}/{partition}".format(**item) for item in json.loads(run.params)["got"])
         for run in events_harness.list_runs_of("w")
     ]
 
 
 def outcomes(events_harness: EventsHarness) -> list[str]:
-    return [one.outcome for one in reversed(events_harness.client.list_deliveries("trigger", "w"))]
+    return [delivery.outcome for delivery in reversed(events_harness.client.list_deliveries("trigger", "w"))]
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
@@ -164,12 +164,12 @@ def test_lineage_records_producing_run_and_source_versions(events_harness: Event
     announce(events_harness, "a/1", "mask")
     events_harness.finish_attempts(output={"day": 7})
     made, *sources = events_harness.client.get_dataset("b/7", lineage="upstream").lineage
-    assert (made.state, made.run, [one.dataset for one in sources]) == (
+    assert (made.state, made.run, [source.dataset for source in sources]) == (
         "checked",
         *events_harness.list_runs(),
         ["a/1", "mask"],
     )
-    assert [one.dataset for one in events_harness.client.get_dataset("mask", lineage="downstream").lineage] == [
+    assert [item.dataset for item in events_harness.client.get_dataset("mask", lineage="downstream").lineage] == [
         "mask",
         "b/7",
     ]

@@ -27,7 +27,7 @@ def test_partition_window_is_satisfied_by_enough_usable_partitions(events_harnes
     assert "a/2026-02-28 (blocked), a/2026-03-01 (not announced) (1 of 3 available)" in events_harness.explain(run)
     events_harness.client.announce("a/2026-02-28")
     events_harness.settle()
-    assert [one["version"] for one in events_harness.last_dispatch().body["args"]["got"][0]] == [1, 2]
+    assert [item["version"] for item in events_harness.last_dispatch().body["args"]["got"][0]] == [1, 2]
 
 
 def test_dataset_retracted_during_wait_is_awaited_again(events_harness: EventsHarness) -> None:
@@ -59,7 +59,7 @@ def test_events_match_from_lookback_start_and_only_once_each(
             events_harness.start_run({"a": call(awaits=awaits, args=GOT)}, top={"params": {"n": 2}})
         events_harness.client.signal(name, n, key=f"k{n}")
         events_harness.advance_and_settle(seconds=1 if n else 7200)
-    assert [one.body["args"]["got"] for one in events_harness.dispatches] == [got]
+    assert [dispatch.body["args"]["got"] for dispatch in events_harness.dispatches] == [got]
 
 
 def test_why_reports_events_that_did_not_match(events_harness: EventsHarness) -> None:
@@ -79,7 +79,7 @@ def test_items_wait_individually_only_if_condition_uses_item(events_harness: Eve
     events_harness.start_run(tasks)
     events_harness.client.announce("d/2")
     events_harness.settle()
-    assert sorted(one.task_name for one in events_harness.dispatches) == ["a[1]", "b[0]", "b[1]"]
+    assert sorted(dispatch.task_name for dispatch in events_harness.dispatches) == ["a[1]", "b[0]", "b[1]"]
 
 
 @pytest.mark.parametrize("what", ["cancel", "skip"])
@@ -96,7 +96,7 @@ def test_file_counts_once_stable_and_waiting_tasks_share_sensor_checks(events_ha
         assert not events_harness.dispatches
         assert len(events_harness.answer_sensor_checks(state, fingerprint=mark)) == 1
         events_harness.advance_and_settle(seconds=10)
-    assert {one.run for one in events_harness.dispatches} == {*runs}
+    assert {dispatch.run for dispatch in events_harness.dispatches} == {*runs}
 
 
 def test_unreachable_host_opens_circuit_but_missing_file_does_not(
@@ -154,7 +154,9 @@ def test_external_job_is_killed_repeatedly_until_confirmed_gone(events_harness: 
     events_harness.send_command(run, "cancel") if state == "cancelled" else events_harness.advance_and_settle(hours=1)
     for seen in ("running", "down", "absent"):
         assert events_harness.get_task(run).state == "deferred"
-        assert [(one.type, one.location) for one in events_harness.answer_sensor_checks(seen)] == [("end", "j7")]
+        assert [(result.type, result.location) for result in events_harness.answer_sensor_checks(seen)] == [
+            ("end", "j7")
+        ]
         events_harness.advance_and_settle(seconds=2)
     assert events_harness.get_run(run).state == state
 
@@ -243,7 +245,7 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
     _, grant = events_harness.start_job(worker)
     del events_harness.workers["j"]
 
-    def beat(**progress: Any) -> None:
+    def heartbeat(**progress: Any) -> None:
         events_harness.deliver(
             worker.heartbeat(attempts=[HeldAttempt(**dict(grant), progress=ProgressReport(**progress))])
         )
@@ -252,9 +254,9 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
     for n in range(12):
         if n == 5:
             run = events_harness.start_run({"a": job()})
-        beat(message="refused", is_target_down=True)
+        heartbeat(message="refused", is_target_down=True)
     assert "blocked: target:here down since" in events_harness.explain(run)
-    events_harness.deliver(worker.report(grant)) if by_report else beat()
+    events_harness.deliver(worker.report(grant)) if by_report else heartbeat()
     events_harness.advance_and_settle()
     assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])
 

@@ -57,7 +57,7 @@ def parsed(**tasks: Any) -> WorkflowDefinition:
 
 def test_consumer_receives_converter_output(tmp_path: Path) -> None:
     events_harness, tables = (
-        ExternalJobHarness(tmp_path, "spool", {"folder": str(tmp_path)}),
+        ExternalJobHarness(tmp_path, "spool", {"directory": str(tmp_path)}),
         FakeWorker("tables", app="tables"),
     )
     events_harness.add_workers(tables)
@@ -76,7 +76,7 @@ def test_consumer_receives_converter_output(tmp_path: Path) -> None:
 )
 def test_consumers_share_one_converter_and_parsing_is_idempotent(writer: Any, need: Any) -> None:
     found = parsed(a=SPOOL | writer, b={**SPOOL, "needs": [need]}, c=READER)
-    assert [(one.name, one.needs) for one in found.task_templates] == [
+    assert [(item.name, item.needs) for item in found.task_templates] == [
         ("a", ()),
         ("a-as-json", (0,)),
         ("b", (1,)),
@@ -135,7 +135,7 @@ def test_python_builder_preserves_external_job_and_data_fields() -> None:
 
 
 def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_path: Path) -> None:
-    events_harness = ExternalJobHarness(tmp_path, "spool-2", {"folder": str(tmp_path)})
+    events_harness = ExternalJobHarness(tmp_path, "spool-2", {"directory": str(tmp_path)})
     events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool-2"}}}})
     run = events_harness.submit_external()
     event = {"type": "measured", "order": events_harness.launch(), "file": "x.csv"}
@@ -168,7 +168,10 @@ def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
     events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool"}}}})
     events_harness.client.ingest("s", ['{"type": "measured"}'] * 3)
     events_harness.advance_and_settle()
-    assert ([one.outcome for one in events_harness.client.list_deliveries("source", "s")], hanging.call_count) == (
+    assert (
+        [delivery.outcome for delivery in events_harness.client.list_deliveries("source", "s")],
+        hanging.call_count,
+    ) == (
         ["dead"] * 3,
         1,
     )

@@ -53,7 +53,7 @@ def test_secrets_and_ignored_files_are_excluded(tmp_path: Path) -> None:
     (tmp_path / ".gitignore").write_text("secret\n")
     (tmp_path / "link").symlink_to("a")
     git(tmp_path, "init")
-    assert {one.name: bytes(one.content) for one in list_package_files(build_package(tmp_path).content)} == {
+    assert {file.name: bytes(file.content) for file in list_package_files(build_package(tmp_path).content)} == {
         "a": b"a",
         "link": b"a",
     }

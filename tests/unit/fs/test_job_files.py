@@ -136,9 +136,9 @@ def test_star_matches_any_characters_except_slash(tmp_path: Path, name: str, nam
     (tmp_path / "plots").mkdir()
     for one in ("plots/a.png", "plots/b.png", "plots/.c.png", "words", "what?", ".hidden", "a" * 200):
         (tmp_path / one).touch()
-    found = [one for one in job_files.expand_glob(tmp_path, name) if one != "a" * 200]
+    found = [item for item in job_files.expand_glob(tmp_path, name) if item != "a" * 200]
     assert found == names
-    within = [JobFile(f"{one}/within", "file") for one in names]
+    within = [JobFile(f"{name}/within", "file") for name in names]
     assert job_files.filter_by_names(within, [name]) == within
 
 

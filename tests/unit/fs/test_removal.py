@@ -24,21 +24,21 @@ def remove(directory: Path, name: str) -> int:
 
 
 def test_symlinks_are_removed_but_not_their_targets(tmp_path: Path) -> None:
-    runs, precious = tmp_path / "runs", tmp_path / "precious"
+    runs, protected = tmp_path / "runs", tmp_path / "precious"
     (runs / "one" / "deeper").mkdir(parents=True)
-    precious.mkdir()
-    (precious / "thesis").write_text("years")
+    protected.mkdir()
+    (protected / "thesis").write_text("years")
     for place in (runs / "one", runs / "one" / "deeper"):
-        (place / "folder").symlink_to(precious)
-        (place / "file").symlink_to(precious / "thesis")
+        (place / "folder").symlink_to(protected)
+        (place / "file").symlink_to(protected / "thesis")
         (place / "up").symlink_to("..")
         os.mkfifo(place / "fifo")
         (place / b"\xff\n".decode(errors="surrogateescape")).touch()
-    (runs / "two").symlink_to(precious)
+    (runs / "two").symlink_to(protected)
     assert remove(runs, "one") == 0
     assert remove(runs, "two") == 0
     assert list(runs.iterdir()) == []
-    assert (precious / "thesis").read_text() == "years"
+    assert (protected / "thesis").read_text() == "years"
 
 
 def test_very_deeply_nested_directories_are_removed(tmp_path: Path) -> None:

@@ -27,8 +27,8 @@ WORKER = WorkerView(
 )
 
 
-def seen(status: Any = "alive", **reported: str) -> MemberInfo:
-    return MemberInfo(name="hare-1", status=status, address="10.0.0.1:7946", tags=reported)
+def seen(status: Any = "alive", **member_tags: str) -> MemberInfo:
+    return MemberInfo(name="hare-1", status=status, address="10.0.0.1:7946", tags=member_tags)
 
 
 def tag_of(instance_id: str = "b1") -> str:

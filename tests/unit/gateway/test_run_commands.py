@@ -55,8 +55,8 @@ async def test_scheduler_rejection_is_returned_as_conflict_error(
         approve(run, ApprovalRequest(task="b"), gateway),
         change(run, ChangeRunRequest(task="a", fields={"timeout": 5}), TOKEN_HOLDER, gateway),
     )
-    assert {type(one) for one in results} == {ConflictError}
-    problems = [one.problem for one in status(harness, run).audit_log]
+    assert {type(result) for result in results} == {ConflictError}
+    problems = [entry.problem for entry in status(harness, run).audit_log]
     assert [*map(str, results)] == [f"run {run} was not changed: {problem}" for problem in problems]
 
 
@@ -69,7 +69,7 @@ async def test_identical_concurrent_commands_get_separate_results(
     )
     assert (first.pending, first.unfinished) == ("", 1)
     assert str(second).endswith("b is skipped")
-    assert [one.ticket == first.ticket for one in status(harness, run).audit_log] == [True, False]
+    assert [entry.ticket == first.ticket for entry in status(harness, run).audit_log] == [True, False]
 
 
 @pytest.mark.parametrize("action", ["rerun", "skip"])

@@ -70,8 +70,8 @@ async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path
     await channel.handshake({"root": str(tmp_path), "module": "__main__"})
     requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("clean_up", "poll")]
     await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up", "poll"])
-    for one in requester:
-        one.cancel()
+    for item in requester:
+        item.cancel()
     await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up"])
     channel.close()
     await remote.communicate()

@@ -24,7 +24,7 @@ def test_check_reports_unsupported_line_and_exits_with_1(dag: str) -> None:
     assert checked.exit_code == 1
     assert "x.dag:4" in checked.stdout
     remarks = json.loads(CliRunner().invoke(app, ["workflows", "import", dag, "--check", "--json"]).stdout)["lines"]
-    assert [one["line"] for one in remarks if one["status"] == "unsupported"] == [4]
+    assert [remark["line"] for remark in remarks if remark["status"] == "unsupported"] == [4]
 
 
 def test_output_file_starts_with_list_of_unsupported_lines(dag: str, tmp_path: Path) -> None:

@@ -60,7 +60,7 @@ def test_splice_is_inlined_between_its_parents_and_children(directory: Path) -> 
     dag = import_text(
         directory, "JOB A a.sub\nSPLICE S s.dag\nJOB Z a.sub\nPARENT A CHILD S\nPARENT S CHILD Z", s_dag=inner
     )
-    needs = {name: one.get("needs", []) for name, one in dag.definition["tasks"].items()}
+    needs = {name: item.get("needs", []) for name, item in dag.definition["tasks"].items()}
     assert needs == {"A": [], "Z": ["S-C", "S-D"], "S-B": ["A"], "S-C": ["S-B"], "S-D": ["A"]}
 
 
@@ -410,7 +410,7 @@ def test_self_referencing_macro_gets_its_previous_value(
 def test_shared_description_gets_previous_macro_value_of_each_node(directory: Path) -> None:
     dag = 'JOB A b.sub\nJOB B b.sub\nVARS ALL_NODES executable="/bin/$(JOB)" arguments="$(JOB)"'
     tasks = import_text(directory, dag, b_sub="arguments = $(arguments).txt\nqueue").definition["tasks"]
-    assert [one["job"]["shell"].splitlines()[-1] for one in tasks.values()] == [
+    assert [task["job"]["shell"].splitlines()[-1] for task in tasks.values()] == [
         "exec /bin/A A.txt",
         "exec /bin/B B.txt",
     ]
@@ -424,7 +424,7 @@ def test_macro_that_doubles_itself_is_rejected(directory: Path) -> None:
 def test_command_can_refer_to_node_inside_splice(directory: Path) -> None:
     dag = 'SPLICE S s.dag\nSPLICE T s.dag\nVARS S+B word="outer"\nRETRY S+B 2'
     tasks = import_text(directory, dag, s_dag='JOB B a.sub\nVARS ALL_NODES word="inner"').definition["tasks"]
-    found = {name: (one["job"]["shell"].split()[-1], one.get("retry")) for name, one in tasks.items()}
+    found = {name: (task["job"]["shell"].split()[-1], task.get("retry")) for name, task in tasks.items()}
     assert found == {"S-B": ("outer", 2), "T-B": ("inner", None)}
 
 

@@ -15,7 +15,7 @@ from warrener_plugins.importers.dagman.translator import import_dag, map_priorit
 
 @given(st.sets(st.integers(-(2**31), 2**31)))
 def test_priority_mapping_preserves_order(priorities: set[int]) -> None:
-    found = [map_priorities(priorities)[one] for one in sorted(priorities)]
+    found = [map_priorities(priorities)[priority] for priority in sorted(priorities)]
     assert found == sorted(found)
     assert all(0 <= level <= 9 for level in found)
     assert len(set(found)) == min(10, len(priorities))

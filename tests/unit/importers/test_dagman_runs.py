@@ -25,7 +25,12 @@ PRE, POST, RETRY = "SCRIPT PRE S step pre $RETRY\n", "SCRIPT POST S step post $R
 
 def steps(harness: SchedulerHarness, directory: Path, dag: str, failing: str) -> str:
     """Run a DAG whose `failing` steps fail once. Return the executed steps, their arguments and the run state."""
-    for name, text in {**FILES, "x.dag": dag, "step": STEP, **{f"{one}.fails": "" for one in failing.split()}}.items():
+    for name, text in {
+        **FILES,
+        "x.dag": dag,
+        "step": STEP,
+        **{f"{item}.fails": "" for item in failing.split()},
+    }.items():
         (directory / name).write_text(text)
     (directory / "step").chmod(0o700)
     worker = make_job_worker("job-a", slots=10)

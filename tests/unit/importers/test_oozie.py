@@ -103,9 +103,9 @@ def test_kill_node_aborts_parallel_branches(directory: Path) -> None:
     ],
 )  # fmt: skip
 def test_workflow_that_oozie_rejects_is_rejected(directory: Path, nodes: str, description: str) -> None:
-    reported = problems(directory, nodes, action("b", ok="k" if 'name="k"' in nodes else "end"), action("c"))
-    assert any(description in one for one in reported), reported
-    assert all(one.startswith("workflow.xml:") for one in reported)
+    found_problems = problems(directory, nodes, action("b", ok="k" if 'name="k"' in nodes else "end"), action("c"))
+    assert any(description in item for item in found_problems), found_problems
+    assert all(item.startswith("workflow.xml:") for item in found_problems)
 
 
 def test_error_transition_to_end_allows_failure(directory: Path) -> None:

@@ -59,7 +59,7 @@ def leaves_of(found: ImportResult) -> list[str]:
 
 
 def reasons(found: ImportResult) -> list[str]:
-    return [reason for one in found.report if one.status in ("unsupported", "ignored") for reason in one.reasons]
+    return [reason for item in found.report if item.status in ("unsupported", "ignored") for reason in item.reasons]
 
 
 @pytest.mark.parametrize("path", ["${app}", "${wf:conf('app')}", "${ app }/workflow.xml"])
@@ -145,7 +145,7 @@ def test_property_can_refer_to_coordinator_configuration(tmp_path: Path, given: 
     template = found.definition["tasks"]["action"]["params"]["word"]
     known = {"run": {"logical_time": "2027-05-01T00:00Z"}}
     assert compile_expression(template[2:-2]).render(known, RenderBudget(EvaluationBudget())) == "2027.txt"
-    assert [one.status for one in found.report if one.text.startswith("year=")] == ["supported"]
+    assert [item.status for item in found.report if item.text.startswith("year=")] == ["supported"]
 
 
 @pytest.mark.parametrize("given", [{"p0": "${p0}"}, {f"p{n}": f"${{p{n + 1}}}" * 50 for n in range(8)}])

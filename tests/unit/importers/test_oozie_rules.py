@@ -67,11 +67,11 @@ class WorkflowGenerator:
         return name
 
     def _decision(self, then: str, depth: int) -> str:
-        ways = [self._steps(then, depth=depth + 1), self._steps(then, depth=depth + 1), then]
-        truths = [self._draw(st.sampled_from(["${true}", "${false}"])) for _ in ways]
-        cases = "".join(f'<case to="{way}">{truth}</case>' for way, truth in zip(ways, truths, strict=True))
+        branches = [self._steps(then, depth=depth + 1), self._steps(then, depth=depth + 1), then]
+        truths = [self._draw(st.sampled_from(["${true}", "${false}"])) for _ in branches]
+        cases = "".join(f'<case to="{branch}">{truth}</case>' for branch, truth in zip(branches, truths, strict=True))
         name = self._name("choice")
-        default = self._draw(st.sampled_from([*ways, "kill"]))
+        default = self._draw(st.sampled_from([*branches, "kill"]))
         self._nodes.append(f'<decision name="{name}"><switch>{cases}<default to="{default}"/></switch></decision>')
         return name
 

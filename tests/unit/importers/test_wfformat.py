@@ -18,8 +18,8 @@ def document(
     """Build a WfFormat document from tasks and their parents. Run times default to one second."""
     children = {name: [child for child, parents in tasks if name in parents] for name, _ in tasks}
     specified = [{"name": n, "id": n, "parents": p, "children": children[n]} for n, p in tasks]
-    lasted = dict.fromkeys((name for name, _ in tasks), 1.0) if seconds is None else seconds
-    executed = [{"id": n, "runtimeInSeconds": s, "command": {"program": "x"}} for n, s in lasted.items()]
+    duration = dict.fromkeys((name for name, _ in tasks), 1.0) if seconds is None else seconds
+    executed = [{"id": n, "runtimeInSeconds": s, "command": {"program": "x"}} for n, s in duration.items()]
     return {
         "name": "Montage-0.5", "schemaVersion": version, "author": {"name": "somebody"},
         "workflow": {
@@ -92,12 +92,12 @@ def test_tiny_time_scale_does_not_produce_scientific_notation() -> None:
 
 def test_every_id_gets_unique_task_name() -> None:
     ids = ["a b", "a-b", "a/b", "ümlaut", "!!!", "-x-", "x" * 300, "x" * 299, "plain"]
-    workflow = build_replay_workflow(read(document(*((one, []) for one in ids)))).definition()
+    workflow = build_replay_workflow(read(document(*((item, []) for item in ids)))).definition()
     assert list(workflow["tasks"])[:6] == ["a-b-2", "a-b", "a-b-3", "mlaut", "task", "x"]
     assert len(workflow["tasks"]) == len(ids)
     assert workflow["tasks"]["a-b-2"]["description"] == "a b"
     assert "description" not in workflow["tasks"]["plain"]
-    assert build_replay_workflow(read(document(*((one, []) for one in ids)))).parse().task_names == tuple(
+    assert build_replay_workflow(read(document(*((item, []) for item in ids)))).parse().task_names == tuple(
         workflow["tasks"]
     )
 

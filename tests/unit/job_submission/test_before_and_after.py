@@ -17,10 +17,10 @@ def evaluate_steps(*parts, always=False, sets_result=False):
     after = {"argv": ["c"], "always": always, "sets_result": sets_result}
     spec = JobSpec.model_validate({"argv": ["b"], "before": {"argv": ["a"], "skip_exit": 5}, "after": after})
     ends = [JobStepResult(name, -15, end) if isinstance(end, str) else JobStepResult(name, end) for name, end in parts]
-    reported = next(one for one in reversed(ends) if one.part != "after")
-    stopped = "timeout" if reported.error == "timeout" else None
-    error = reported.error if reported.error != "timeout" else None
-    found = select_deciding_step(JobFinished(reported.exit_code, 1.0, stopped, error, parts=ends), spec)
+    result = next(end for end in reversed(ends) if end.part != "after")
+    stopped = "timeout" if result.error == "timeout" else None
+    error = result.error if result.error != "timeout" else None
+    found = select_deciding_step(JobFinished(result.exit_code, 1.0, stopped, error, parts=ends), spec)
     return found.status.exit_code, found.status.stop_reason or found.status.error, found.cause, found.exit_summary
 
 

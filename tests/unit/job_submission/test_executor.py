@@ -44,7 +44,7 @@ async def test_starts_are_limited_and_job_cancelled_while_waiting_is_never_submi
     queue = QueueingTarget()
     worker = JobExecutorHarness(tmp_path, target=queue)
     assignments = {n: worker.make_assignment(attempt=n) for n in range(1, 5)}
-    tasks = {n: asyncio.create_task(worker.executor.execute(one)) for n, one in assignments.items()}
+    tasks = {n: asyncio.create_task(worker.executor.execute(assignment)) for n, assignment in assignments.items()}
     try:
         await wait_until(lambda: len(worker.executor._redactors) == 4 and len(queue.calls) >= 2)
         stopped, last = tasks.keys() - queue.calls

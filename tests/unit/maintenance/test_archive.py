@@ -61,7 +61,7 @@ def test_run_is_read_with_its_definition_and_without_duplicates(tmp_path: Path) 
     for _ in range(2):
         archive.append([row(n=0, state="failed"), row("runs", digest="d"), row(n=0, run=RunId("b" * 16))])
     found = rows(tmp_path)
-    assert [one["table"] for one in found] == ["tasks", "runs", "workflows"]
+    assert [item["table"] for item in found] == ["tasks", "runs", "workflows"]
     assert found[2]["digest"] == "d"
     assert [run for run, _ in ArchiveReader(tmp_path).iter_runs()] == [RUN, RUN]
     assert ArchiveReader(tmp_path).read_run("c" * 16) == []

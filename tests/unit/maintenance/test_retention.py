@@ -35,28 +35,28 @@ def test_only_unused_candidates_are_removed_and_only_as_policy_requires(
     candidates: list[CleanupCandidate], policy: RetentionPolicy, free_bytes: int
 ) -> None:
     removals = select_removals(candidates, policy, free_bytes)
-    gone = [one.candidate for one in removals]
-    taken = sum(one.size_bytes for one in candidates)
-    assert len({one.name for one in gone}) == len(gone)
-    for one in removals:
-        found, age_s = one.candidate, one.candidate.idle_s
+    gone = [removal.candidate for removal in removals]
+    taken = sum(candidate.size_bytes for candidate in candidates)
+    assert len({item.name for item in gone}) == len(gone)
+    for removal in removals:
+        found, age_s = removal.candidate, removal.candidate.idle_s
         assert age_s is not None
-        if one.reason == "age":
+        if removal.reason == "age":
             assert policy.older_than_s is not None
             assert age_s >= policy.older_than_s
         else:
             assert age_s >= policy.min_age_s
             assert not found.retriable or age_s >= RETRIABLE_RETENTION_S
-        if one.reason == "size":
+        if removal.reason == "size":
             assert taken > (policy.max_bytes or 0)
-        if one.reason == "free space":
+        if removal.reason == "free space":
             assert free_bytes < (policy.free_bytes or 0)
         taken -= found.size_bytes
         free_bytes += found.size_bytes
 
-    stored = [one for one in candidates if one not in gone and one.idle_s is not None]
-    assert not any(policy.older_than_s is not None and (one.idle_s or 0) >= policy.older_than_s for one in stored)
-    removable = [one for one in stored if not one.retriable and (one.idle_s or 0) >= policy.min_age_s]
+    stored = [candidate for candidate in candidates if candidate not in gone and candidate.idle_s is not None]
+    assert not any(policy.older_than_s is not None and (item.idle_s or 0) >= policy.older_than_s for item in stored)
+    removable = [item for item in stored if not item.retriable and (item.idle_s or 0) >= policy.min_age_s]
     if removable:
         assert policy.max_bytes is None or taken <= policy.max_bytes
         assert policy.free_bytes is None or free_bytes >= policy.free_bytes
@@ -66,7 +66,8 @@ def test_default_policy_removes_month_old_runs_only_if_disk_is_low() -> None:
     old, young = (CleanupCandidate("run", name, 10**9, days * DAY) for name, days in (("old", 31), ("young", 29)))
     policy = get_default_retention(None, disk_bytes=50 * 10**9)
     assert select_removals([old, young], policy, free_bytes=6 * 10**9) == []
-    assert [one.candidate for one in select_removals([old, young], policy, free_bytes=10**9)] == [old]
+    assert [removal.candidate for removal in select_removals([old, young], policy, free_bytes=10**9)] == [old]
     assert [
-        one.candidate for one in select_removals([old, young], get_default_retention(30 * DAY, 50 * 10**9), 40 * 10**9)
+        removal.candidate
+        for removal in select_removals([old, young], get_default_retention(30 * DAY, 50 * 10**9), 40 * 10**9)
     ] == [old]

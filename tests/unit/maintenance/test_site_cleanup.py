@@ -44,7 +44,7 @@ class FakeStore:
 
 @pytest.fixture
 def site(tmp_path: Path) -> SiteLayout:
-    site = SiteLayout("meadow", tmp_path)
+    site = SiteLayout("node", tmp_path)
     for run in (RUNNING, SUCCEEDED, FAILED, UNKNOWN):
         of_attempt = [directory / f"{run}-0-1" for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
         for directory in (site.get_run_dir(run), site.replaced_dir / run, *of_attempt):
@@ -75,11 +75,11 @@ def names(directory: Path) -> set[str]:
 
 def test_all_files_of_finished_runs_are_removed(site: SiteLayout) -> None:
     cleaner = SiteCleaner(site, FakeStore().get_run_ends)
-    found = {one.name: one for one in cleaner.scan(RetentionPolicy(max_bytes=0))}
+    found = {item.name: item for item in cleaner.scan(RetentionPolicy(max_bytes=0))}
     assert found[RUNNING].idle_s is None
     assert found[FAILED].retriable
     done = cleaner.remove(select_removals(found.values(), ALL, 0))
-    assert {one.candidate.name for one in done.removed} == {SUCCEEDED, FAILED}
+    assert {item.candidate.name for item in done.removed} == {SUCCEEDED, FAILED}
     assert done.errors == []
     assert names(site.runs_dir) == {RUNNING, UNKNOWN, "notes"}
     assert (
@@ -106,7 +106,7 @@ def test_runs_of_all_projects_are_cleaned(site: SiteLayout) -> None:
 
 def test_age_of_run_counts_from_last_file_modification(site: SiteLayout) -> None:
     found = SiteCleaner(site, FakeStore().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
-    assert {one.name for one in found} == {SUCCEEDED, FAILED, UNKNOWN}
+    assert {item.name for item in found} == {SUCCEEDED, FAILED, UNKNOWN}
     assert select_removals(found, RetentionPolicy(older_than_s=DAY), 0) == []
 
 
@@ -116,8 +116,8 @@ def test_unknown_run_is_kept_until_unmodified_for_one_week(
 ) -> None:
     def active() -> set[str]:
         return {
-            one.candidate.name
-            for one in select_removals(SiteCleaner(site, FakeStore().get_run_ends).scan(policy), policy, 0)
+            removal.candidate.name
+            for removal in select_removals(SiteCleaner(site, FakeStore().get_run_ends).scan(policy), policy, 0)
         }
 
     advance_filesystem_time(monkeypatch, 6 * DAY)
@@ -193,7 +193,7 @@ def test_nothing_is_removed_if_run_status_is_unavailable(site: SiteLayout) -> No
 
 def scan_environments(site: SiteLayout, store: FakeStore) -> tuple[SiteCleaner, CleanupCandidate]:
     cleaner = SiteCleaner(site, store.get_run_ends)
-    return cleaner, next(one for one in cleaner.scan(RetentionPolicy(max_bytes=0)) if one.kind == "environment")
+    return cleaner, next(item for item in cleaner.scan(RetentionPolicy(max_bytes=0)) if item.kind == "environment")
 
 
 def test_environment_is_kept_while_active_run_uses_it(site: SiteLayout) -> None:
@@ -245,7 +245,11 @@ def test_cached_inputs_expire_by_last_use(site: SiteLayout, monkeypatch: pytest.
     for days, left in ((3, 3), (1, 1)):
         cleaner, policy = SiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=days * DAY)
         cleaner.remove(
-            [one for one in select_removals(cleaner.scan(policy), policy, 0) if one.candidate.kind == "input"]
+            [
+                removal
+                for removal in select_removals(cleaner.scan(policy), policy, 0)
+                if removal.candidate.kind == "input"
+            ]
         )
         assert len(list(site.input_cache_dir.iterdir())) == left
     assert (site.input_cache_dir / "notes").exists()

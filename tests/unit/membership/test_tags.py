@@ -68,7 +68,7 @@ def test_seven_full_or_ten_short_worker_tags_fit_in_one_agent() -> None:
     def size(workers: int, *, short: bool) -> int:
         agents = {tags.SITE_TAG: "local", "cfg": "12"}
         written = agents | {
-            tags.get_worker_tag_key(f"job-meadow-{n}"): tags.format_worker_tag(TAG, short=short) for n in range(workers)
+            tags.get_worker_tag_key(f"job-server-{n}"): tags.format_worker_tag(TAG, short=short) for n in range(workers)
         }
         return 1 + len(msgpack.packb(written, use_bin_type=False))
 

@@ -65,7 +65,7 @@ class Harness(EventsHarness):
         dispatches = [dispatch for dispatch in self.list_in_flight() if dispatch.ref not in self.answered]
         self.answered.update(dispatch.ref for dispatch in dispatches)
         granted, self.worker.grants = self.worker.grants, []
-        reports: list[Any] = [self.worker.report(one) for one in (*granted, *dispatches) if one.token]
+        reports: list[Any] = [self.worker.report(item) for item in (*granted, *dispatches) if item.token]
         reports += [self.worker.claim(dispatch) for dispatch in dispatches if not dispatch.token]
         self.deliver(self.worker.heartbeat(), WakeupMessage(shards=[*self.epochs], event_processor=True), *reports)
         run_sync(self.event_processor.step())
@@ -277,7 +277,7 @@ def test_backlog_of_commands_does_not_delay_cancel_by_another_owner(harness: Har
     tasks = {"a": waiting, "b": call(needs=["a"], args={"x": "{{ run.id | upper }}"})}
     runs = [insert_run(harness, tasks, f"k{n}") for n in range(40)]
     run = harness.start_run({"a": waiting}, "quick", owner="other")
-    changes = [NewRunCommand(one, "change", harness.now, detail='{"priority":7}') for one in runs]
+    changes = [NewRunCommand(run, "change", harness.now, detail='{"priority":7}') for run in runs]
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(commands=CommandChanges(new=[*changes, NewRunCommand(run, "cancel", harness.now)]))

@@ -88,12 +88,12 @@ class SchedulerMachine(RuleBasedStateMachine):
         request = RunSubmission(key=str(self.keys), priority=priority)
         self.send(self.harness.make_submission(WORKFLOWS[which % len(WORKFLOWS)], request))
 
-    @rule(orders=st.lists(PICK, min_size=1, max_size=3), who=PICK)
-    def claim(self, orders: list[int], who: int) -> None:
+    @rule(picks=st.lists(PICK, min_size=1, max_size=3), worker_index=PICK)
+    def claim(self, picks: list[int], worker_index: int) -> None:
         if self.harness.dispatches:
             self.send(
-                self.workers[who % len(self.workers)].claim(
-                    *(self._pick(self.harness.dispatches, one) for one in orders)
+                self.workers[worker_index % len(self.workers)].claim(
+                    *(self._pick(self.harness.dispatches, pick) for pick in picks)
                 )
             )
 
@@ -102,8 +102,8 @@ class SchedulerMachine(RuleBasedStateMachine):
         dispatches = [dispatch for dispatch in self.harness.dispatches[-4:] if dispatch.token is None]
         if dispatches:
             dispatch = self._pick(dispatches, which)
-            able = [worker for worker in self.workers if worker.kind is dispatch.task_kind]
-            self.send(self._pick(able, which).claim(dispatch))
+            eligible = [worker for worker in self.workers if worker.kind is dispatch.task_kind]
+            self.send(self._pick(eligible, which).claim(dispatch))
 
     @rule(which=PICK, outcome=OUTCOMES, output=st.sampled_from([None, 1, {"x": 2}]))
     def report_granted_attempt(self, which: int, outcome: AttemptOutcome, output: Any) -> None:
@@ -120,20 +120,22 @@ class SchedulerMachine(RuleBasedStateMachine):
                 self.workers[which % 2].report(self._pick(direct, which), outcome, cause=CAUSES[outcome], output=output)
             )
 
-    @rule(which=PICK, who=PICK)
-    def forge(self, which: int, who: int) -> None:
+    @rule(which=PICK, worker_index=PICK)
+    def forge(self, which: int, worker_index: int) -> None:
         if self.harness.dispatches:
             dispatch = self._pick(self.harness.dispatches, which)
-            self.send(self.workers[who % len(self.workers)].report(dispatch.model_copy(update={"token": "0" * 32})))
+            self.send(
+                self.workers[worker_index % len(self.workers)].report(dispatch.model_copy(update={"token": "0" * 32}))
+            )
 
-    @rule(who=PICK, holds=st.booleans(), state=st.sampled_from(["up", "up", "up", "draining", "leaving"]))
-    def send_heartbeat(self, who: int, holds: bool, state: str) -> None:
-        worker = self.workers[who % len(self.workers)]
+    @rule(worker_index=PICK, holds=st.booleans(), state=st.sampled_from(["up", "up", "up", "draining", "leaving"]))
+    def send_heartbeat(self, worker_index: int, holds: bool, state: str) -> None:
+        worker = self.workers[worker_index % len(self.workers)]
         self.send(worker.heartbeat(*(worker.grants[-6:] if holds else []), state=state))
 
-    @rule(who=PICK, status=st.sampled_from(["failed", "alive", "left"]), full=st.booleans())
-    def send_membership_update(self, who: int, status: Any, full: bool) -> None:
-        name = self.workers[who % len(self.workers)].name
+    @rule(worker_index=PICK, status=st.sampled_from(["failed", "alive", "left"]), full=st.booleans())
+    def send_membership_update(self, worker_index: int, status: Any, full: bool) -> None:
+        name = self.workers[worker_index % len(self.workers)].name
         self.send(MembershipUpdate(members=[MemberInfo(name=name, status=status)], is_snapshot=full))
 
     @rule(seconds=st.sampled_from([0.5, 5, 20, 40, 70, 700]))
@@ -171,13 +173,13 @@ class SchedulerMachine(RuleBasedStateMachine):
     @rule(which=st.lists(PICK, min_size=1, max_size=5))
     @precondition(lambda self: self.delivered)
     def redeliver(self, which: list[int]) -> None:
-        self.harness.deliver(*(self._pick(self.delivered, one) for one in which))
+        self.harness.deliver(*(self._pick(self.delivered, item) for item in which))
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))
     @precondition(lambda self: self.delivered)
     def redeliver_with_new_ids(self, which: list[int]) -> None:
-        old = [self._pick(self.delivered, one) for one in which]
-        self.harness.deliver(*(self.harness.make_delivery(one.body, kind=one.kind) for one in old))
+        old = [self._pick(self.delivered, item) for item in which]
+        self.harness.deliver(*(self.harness.make_delivery(item.body, kind=item.kind) for item in old))
 
     @rule()
     def crash(self) -> None:
@@ -187,8 +189,8 @@ class SchedulerMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.delivered)
     def crash_before_the_commit(self, which: list[int]) -> None:
         deliveries = [
-            self.harness.make_delivery(one.body, kind=one.kind)
-            for one in (self._pick(self.delivered, n) for n in which)
+            self.harness.make_delivery(item.body, kind=item.kind)
+            for item in (self._pick(self.delivered, n) for n in which)
         ]
 
         def die(tx: Any) -> None:

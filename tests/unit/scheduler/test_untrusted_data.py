@@ -33,7 +33,7 @@ def job_with(value: str, **fields: Any) -> dict[str, Any]:
 
 
 def dispatched_job(events_harness: EventsHarness) -> Dispatch:
-    (dispatch,) = (one for one in events_harness.list_in_flight() if one.task_kind == "job")
+    (dispatch,) = (attempt for attempt in events_harness.list_in_flight() if attempt.task_kind == "job")
     return dispatch
 
 
@@ -188,7 +188,7 @@ def _archived(events_harness: EventsHarness) -> dict[RunId, Rows]:
         lambda tx: tx.retention.find_expired_rows(get_run_shard(run), events_harness.now, 100)
     )
     events_harness.archive(run)
-    return {row.run: [{"table": one.table, **one.fields} for one in rows if one.run == row.run] for row in rows}
+    return {row.run: [{"table": item.table, **item.fields} for item in rows if item.run == row.run] for row in rows}
 
 
 def _import(events_harness: EventsHarness, run: RunId, rows: Rows) -> bool:

@@ -56,7 +56,7 @@ DEMANDS = st.dictionaries(st.sampled_from("abcdef"), st.one_of(st.just(0), NUMBE
 @given(slots=NUMBERS, demands=DEMANDS)
 def test_shares_cover_all_slots_with_at_least_one_per_busy_scheduler(slots: int, demands: dict[str, int]) -> None:
     granted = divide_slots(slots, demands)
-    busy = [name for name, wanted in demands.items() if wanted]
+    busy = [name for name, demand in demands.items() if demand]
     assert granted.keys() == demands.keys()
     assert all(granted[name] >= min(1, slots) for name in busy)
     assert all(granted[name] == 0 for name in demands if name not in busy)
@@ -66,10 +66,10 @@ def test_shares_cover_all_slots_with_at_least_one_per_busy_scheduler(slots: int,
 
 @given(slots=NUMBERS, demands=DEMANDS)
 def test_shares_follow_demand(slots: int, demands: dict[str, int]) -> None:
-    granted, wanted = divide_slots(slots, demands), sum(demands.values())
+    granted, demand = divide_slots(slots, demands), sum(demands.values())
     for name, own in demands.items():
-        assert own == 0 or abs(granted[name] - slots * own / wanted) <= 1
-    if wanted <= slots:
+        assert own == 0 or abs(granted[name] - slots * own / demand) <= 1
+    if demand <= slots:
         assert all(granted[name] >= own for name, own in demands.items())
 
 
@@ -135,7 +135,7 @@ def test_few_calls_of_unknown_duration_are_not_batched() -> None:
 def test_each_free_slot_outside_strict_reserve_is_allocated_once(
     slots: int, allocation_values: list[tuple[int, int]]
 ) -> None:
-    allocations = {str(n): ReserveAllocation(*one) for n, one in enumerate(allocation_values)}
+    allocations = {str(n): ReserveAllocation(*item) for n, item in enumerate(allocation_values)}
     more = sum(
         max(0, maximum - allocations[name].taken) for name, maximum in divide_strict_slots(slots, allocations).items()
     )

@@ -30,7 +30,7 @@ def test_allocation_grows_only_into_unallocated_capacity(
     size, cap = compute_limit_share(maximum, own, retained, others)
     assert size >= retained
     assert 0 <= cap <= size
-    assert size <= own.size or size + sum(one.size for one in others) <= maximum
+    assert size <= own.size or size + sum(item.size for item in others) <= maximum
 
 
 @pytest.mark.parametrize("maximum", [1, 3, 10])
@@ -51,12 +51,12 @@ def test_every_scheduler_whose_task_fits_repeatedly_gets_turn(maximum: int, weig
                 allocations[n].starved_rounds,
             )
             size, caps[n] = compute_limit_share(
-                maximum, own, used, [one for m, one in enumerate(allocations) if m != n]
+                maximum, own, used, [allocation for m, allocation in enumerate(allocations) if m != n]
             )
             own = own._replace(size=size)
             allocations[n] = own._replace(starved_rounds=own.starved_rounds + 1 if own.is_starved else 0)
             turns[n] += caps[n] >= weight
-        assert sum(one.size for one in allocations) <= maximum
+        assert sum(allocation.size for allocation in allocations) <= maximum
     assert all(turns[n] > 5 for n in eligible), turns
 
 

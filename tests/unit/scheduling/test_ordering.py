@@ -62,7 +62,7 @@ def test_every_waiting_priority_gets_minimum_share_of_starts(waiting: set[int], 
     counts = Counter(starts[first:])
     assert counts[min(waiting)] == 20
     assert counts[max(waiting)] >= 360
-    assert all(counts[one] >= 2 for one in waiting)
+    assert all(counts[item] >= 2 for item in waiting)
 
 
 def test_clock_going_backwards_does_not_lower_priority() -> None:

@@ -45,11 +45,11 @@ def test_delay_is_within_jitter_and_never_above_max_delay(retry, failed, cause, 
     if failed > retry.count or not retry.should_retry(cause):
         assert delay is None
         return
-    wanted = min(retry.delay.total_seconds() * retry.backoff ** (failed - 1), retry.max_delay.total_seconds())
+    expected = min(retry.delay.total_seconds() * retry.backoff ** (failed - 1), retry.max_delay.total_seconds())
     assert delay is not None
     assert timedelta(0) <= delay <= retry.max_delay
-    assert delay.total_seconds() <= wanted * (1 + JITTER) + 1e-5
-    assert delay.total_seconds() >= wanted * (1 - JITTER) - 1e-5
+    assert delay.total_seconds() <= expected * (1 + JITTER) + 1e-5
+    assert delay.total_seconds() >= expected * (1 - JITTER) - 1e-5
 
 
 def test_first_retry_waits_base_delay_and_later_ones_back_off():

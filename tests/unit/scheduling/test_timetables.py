@@ -52,13 +52,13 @@ def test_cron_matches_minute_by_minute_scan_across_clock_changes(zone: str, day:
     minutes = rng.sample((0, 1, 15, 30, 59), rng.randint(1, 3))
     clock = {"missing": rng.choice(("after", "skip")), "repeated": rng.choice(("first", "both"))}
     instants = [begins + n * MINUTE for n in range(-1, 5 * 24 * 60)]
-    walls = [one.astimezone(get_timezone(zone)).replace(tzinfo=None) for one in instants]
+    wall_times = [instant.astimezone(get_timezone(zone)).replace(tzinfo=None) for instant in instants]
     expected = []
-    for instant, (before, wall) in zip(instants[1:], pairwise(walls), strict=True):
+    for instant, (before, wall) in zip(instants[1:], pairwise(wall_times), strict=True):
         displayed = [wall] if hourly or not wall.fold or clock["repeated"] == "both" else []
         if not hourly and clock["missing"] == "after" and wall - before <= 181 * MINUTE:
             displayed += [before + n * MINUTE for n in range(1, (wall - before) // MINUTE)]
-        expected += [instant] * any(one.hour in hours and one.minute in minutes for one in displayed)
+        expected += [instant] * any(item.hour in hours and item.minute in minutes for item in displayed)
     cron = f"{','.join(map(str, minutes))} {','.join(map(str, hours))} * * *"
     timetable = schedule(
         format_timestamp(begins), format_timestamp(begins + 5 * DAY), cron=cron, zone=zone, dst=clock
@@ -75,12 +75,12 @@ def test_nonexistent_day_is_skipped_with_reason() -> None:
 
 
 @given(st.sets(st.integers(0, 30)), st.sets(st.integers(0, 30)), st.sampled_from(SearchDirection))
-def test_closed_day_shifts_to_nearest_open_day(named: set[int], closed: set[int], way: SearchDirection) -> None:
+def test_closed_day_shifts_to_nearest_open_day(named: set[int], closed: set[int], direction: SearchDirection) -> None:
     def days(numbers: set[int]) -> DaySet:
         return DaySet(sum(DaySet.from_range(*[date(2026, 1, 1) + n * DAY] * 2).bits for n in numbers))
 
-    moved = {next(m for m in range(n, 99 * way, way) if m not in closed) for n in named}
-    assert days(named).shift_closed_days(days(closed), way) == days(moved)
+    moved = {next(m for m in range(n, 99 * direction, direction) if m not in closed) for n in named}
+    assert days(named).shift_closed_days(days(closed), direction) == days(moved)
 
 
 @pytest.mark.parametrize(
@@ -97,13 +97,14 @@ def test_closed_day_shifts_to_nearest_open_day(named: set[int], closed: set[int]
 def test_calendars_exclude_days(fields: dict[str, Any], days: list[int]) -> None:
     closed = {"except": ["2026-12-24..2026-12-25", "* * * * SAT,SUN"], "zone": "Asia/Tokyo"}
     found = schedule("2026-12-20", "2026-12-31", **fields, **closed)
-    assert [one.astimezone(found.zone).day for one in found.timetable.iter_times(MIN_DATETIME)] == days
+    assert [moment.astimezone(found.zone).day for moment in found.timetable.iter_times(MIN_DATETIME)] == days
     assert [
-        one.astimezone(found.zone).day for one in found.timetable.iter_times(MAX_DATETIME, SearchDirection.EARLIER)
+        moment.astimezone(found.zone).day
+        for moment in found.timetable.iter_times(MAX_DATETIME, SearchDirection.EARLIER)
     ] == days[::-1]
 
 
 def test_jitter_spreads_occurrences_and_keeps_their_order() -> None:
     found = schedule("2026-01-01", "2026-01-01", cron="* * * * *", jitter="1h")
-    delays = [found.get_due_time("a", one) - one for one in found.timetable.iter_times(MIN_DATETIME)][:-1]
-    assert {one // timedelta(seconds=1) for one in delays} == {*range(60)}
+    delays = [found.get_due_time("a", moment) - moment for moment in found.timetable.iter_times(MIN_DATETIME)][:-1]
+    assert {delay // timedelta(seconds=1) for delay in delays} == {*range(60)}

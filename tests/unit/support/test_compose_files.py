@@ -72,9 +72,9 @@ def test_compose_file_contains_no_secrets() -> None:
 
 def test_declared_secrets_match_generated_secrets(tmp_path: Path) -> None:
     make_secrets(tmp_path / "stack")
-    wanted = {Path(secret["file"]) for secret in COMPOSE["secrets"].values()}
-    assert {path.name for path in wanted} == {path.name for path in (tmp_path / "stack").iterdir()}
-    assert {path.parent for path in wanted} == {Path(".warrener/stack")}
+    required = {Path(secret["file"]) for secret in COMPOSE["secrets"].values()}
+    assert {path.name for path in required} == {path.name for path in (tmp_path / "stack").iterdir()}
+    assert {path.parent for path in required} == {Path(".warrener/stack")}
     for service in SERVICES.values():
         for secret in service.get("secrets", ()):
             assert (secret["source"] if isinstance(secret, dict) else secret) in COMPOSE["secrets"]
@@ -109,8 +109,8 @@ def test_file_uses_only_keys_supported_by_compose_v1_and_v2() -> None:
     assert conditions <= {"service_started", "service_healthy", "service_completed_successfully"}
     for service in SERVICES.values():
         assert not {"deploy", "develop", "pull_policy"} & service.keys()
-        for wanted in service.get("depends_on", {}).values():
-            assert wanted.keys() == {"condition"}
+        for required in service.get("depends_on", {}).values():
+            assert required.keys() == {"condition"}
         assert "start_interval" not in service["healthcheck"]
 
 

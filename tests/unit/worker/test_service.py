@@ -53,7 +53,7 @@ def test_cancelled_worker_sends_final_heartbeat_even_if_grace_period_expires(
         await asyncio.wait([instance.task])
         assert instance.task.cancelled()
         async with asyncio.timeout(60):
-            await owner.next_heartbeat(lambda beat: beat.state == "leaving")
+            await owner.next_heartbeat(lambda heartbeat: heartbeat.state == "leaving")
         assert executor.stopped
 
     run_in_virtual_time(main)

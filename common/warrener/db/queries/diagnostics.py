@@ -36,7 +36,7 @@ class MessageQueries:
         """Return those of the message IDs that are in the inbox, which means that they were already handled."""
         bound = build_text_parameter(self._connection.dialect.name)
         query = select(inbox.c.message_id).where(inbox.c.message_id.in_(select(bound.table.c.text)))
-        return set(self._connection.scalars(query, bound.bind((one,) for one in message_ids)))
+        return set(self._connection.scalars(query, bound.bind((message_id,) for message_id in message_ids)))
 
     def list_unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]:
         rows = self._connection.execute(select(outbox).where(outbox.c.shard.in_(sorted(shards))).limit(limit))

@@ -324,7 +324,7 @@ class ScheduleQueries:
 
     def load(self, names: Collection[str]) -> dict[str, ScheduleRow]:
         query, bound = _build_select_by_names(self._connection.dialect.name)
-        rows = _to_schedule_rows(self._connection.execute(query, bound.bind((one,) for one in names)))
+        rows = _to_schedule_rows(self._connection.execute(query, bound.bind((name,) for name in names)))
         return {row.name: row for row in rows}
 
     def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
@@ -375,7 +375,7 @@ class ScheduleQueries:
         """Return the unfinished runs, by schedule and origin. Manually triggered runs count as the schedule's own."""
         query, bound = _build_select_active_runs(self._connection.dialect.name)
         found: dict[tuple[str, str], list[RunId]] = {}
-        rows = self._connection.execute(query, bound.bind(one.partition("/")[::2] for one in names))
+        rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
         for run, project, workflow, origin in sorted(map(tuple, rows)):
             found.setdefault((build_schedule_name(project, workflow), origin), []).append(run)
         return found
@@ -383,7 +383,7 @@ class ScheduleQueries:
     def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
         """Return the origin slots of these deployed workflows from one snapshot. A granted run can appear twice."""
         query, bound = _build_select_slots(self._connection.dialect.name)
-        rows = self._connection.execute(query, bound.bind(one.partition("/")[::2] for one in names))
+        rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
         found = [
             OriginSlot(run, build_schedule_name(project, workflow), *rest) for run, project, workflow, *rest in rows
         ]
@@ -393,7 +393,7 @@ class ScheduleQueries:
     def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
         """Return the unfinished backfills of these schedules, oldest first."""
         query, bound = _build_select_open_backfills(self._connection.dialect.name)
-        return _to_backfill_rows(self._connection.execute(query, bound.bind((one,) for one in names)))
+        return _to_backfill_rows(self._connection.execute(query, bound.bind((name,) for name in names)))
 
     def list_backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
         """Return a schedule's backfills, with the unfinished ones first and otherwise newest first."""

@@ -271,7 +271,7 @@ class EventProcessor:
     def _run_consumer(self, journal: EventJournal) -> None:
         """Run a pass for one consumer. The consumers of quiet owners can overtake those of busy owners."""
         now, consumers = journal.now, journal.rows.consumers
-        usage = self._consumer_usage = {owner: one for owner, one in self._consumer_usage.items() if now < one[1]}
+        usage = self._consumer_usage = {owner: item for owner, item in self._consumer_usage.items() if now < item[1]}
         busy = [owner for owner, (used_s, _) in usage.items() if used_s >= TIME_SLICE_S]
         self._last_consumer, paused = None, self._list_paused_owners(now)
         quiet = (

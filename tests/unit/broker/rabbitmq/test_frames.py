@@ -99,7 +99,7 @@ async def test_only_deliveries_are_intercepted_however_stream_is_split():
         received: list[IncomingMessage] = []
         pieces = [stream[at : at + step] for at in range(0, len(stream), step)]
         assert await filter_frames(pieces, ChannelFrameHandler(on_deliver=received.append)) == b"".join(others)
-        assert [(one.delivery_tag, one.redelivered, one.properties.message_id, one.body) for one in received] == [
+        assert [(item.delivery_tag, item.redelivered, item.properties.message_id, item.body) for item in received] == [
             (1, False, "1", b""), (2, True, "2", b"a long body of three frames"), (3, False, "3", b"x"),
         ]  # fmt: skip
         assert received[0].method_fields == ("queue", "", "key")
@@ -113,7 +113,7 @@ async def test_confirms_and_returns_are_intercepted_only_if_handler_is_set():
         back + marshal(spec.Basic.Ack(3, multiple=True), HANDLED_CHANNEL) + marshal(spec.Basic.Nack(4), HANDLED_CHANNEL)
     )
     handler = ChannelFrameHandler(
-        on_return=lambda one: received.append((one.method_fields, one.properties.message_id)),
+        on_return=lambda item: received.append((item.method_fields, item.properties.message_id)),
         on_confirm=lambda *text: received.append(text),
     )
     assert await filter_frames([stream], handler) == b""

@@ -76,26 +76,26 @@ def attach_channel(subscription: AmqpSubscription, then: Callable[[], Any]) -> N
 
 
 @pytest.mark.parametrize("then", [block_forever, cancelled, raise_channel_closed])
-@pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
-async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subscription, doing, then):
+@pytest.mark.parametrize("action", ["ack", "requeue", "pause", "resume"])
+async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subscription, action, then):
     attach_channel(subscription, then)
     deliveries: list[Delivery] = list(await subscription.receive(2))
-    if doing == "resume":
+    if action == "resume":
         subscription._consuming = set()
     calls = {"pause": subscription.pause, "resume": subscription.resume}
     async with asyncio.timeout(5):
-        await (calls[doing]() if doing in calls else getattr(subscription, doing)(deliveries))
+        await (calls[action]() if action in calls else getattr(subscription, action)(deliveries))
     assert subscription._broken.is_set()
     assert not subscription._lock.locked()
 
 
-@pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
-async def test_caller_continues_if_channel_lock_is_not_acquired_in_time(subscription, doing):
+@pytest.mark.parametrize("action", ["ack", "requeue", "pause", "resume"])
+async def test_caller_continues_if_channel_lock_is_not_acquired_in_time(subscription, action):
     """This happens when a function blocks the whole process, so that all timeouts expire before any task runs."""
     attach_channel(subscription, block_forever)
-    deliveries = [] if doing in ("pause", "resume") else [await subscription.receive(2)]
+    deliveries = [] if action in ("pause", "resume") else [await subscription.receive(2)]
     async with asyncio.timeout(5), subscription._lock:
-        await getattr(subscription, doing)(*deliveries)
+        await getattr(subscription, action)(*deliveries)
     assert subscription._broken.is_set()
 
 

@@ -32,6 +32,6 @@ def test_worker_without_heartbeats_does_not_count_as_drained(
     client = ScriptedClient("draining", "silent", "silent", "drained")
     draining._wait_until_drained(cast("Any", client), "job-1", host=False)
     assert not client.states
-    reported = "".join(capsys.readouterr())
-    assert "job-1 has 1 running" in reported
-    assert reported.count("job-1 is not sending heartbeats, so its attempts are unknown") == 1
+    output = "".join(capsys.readouterr())
+    assert "job-1 has 1 running" in output
+    assert output.count("job-1 is not sending heartbeats, so its attempts are unknown") == 1

@@ -39,7 +39,7 @@ def test_nothing_is_written_if_any_file_already_exists(tmp_path: Path) -> None:
 
 def test_init_lists_templates_and_suggests_nearest_name() -> None:
     assert all(name in CliRunner().invoke(app, ["workflows", "init"]).stdout for name in TEMPLATES)
-    assert [one["template"] for one in json.loads(CliRunner().invoke(app, ["workflows", "init", "--json"]).stdout)] == [
-        *TEMPLATES
-    ]
+    assert [
+        item["template"] for item in json.loads(CliRunner().invoke(app, ["workflows", "init", "--json"]).stdout)
+    ] == [*TEMPLATES]
     assert "did you mean 'sweep'" in str(CliRunner().invoke(app, ["workflows", "init", "sweeep"]).exception)

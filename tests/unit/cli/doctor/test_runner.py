@@ -106,11 +106,11 @@ async def test_directory_used_for_two_settings_is_reported_once(home: Path) -> N
 def test_settings_that_discovery_failed_to_provide_are_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setenv("WARRENER_JOIN", "meadow:7946")
+    monkeypatch.setenv("WARRENER_JOIN", "node:7946")
     runner.run_doctor(as_json=True)
     found = read_findings(capsys)
     assert found["installation"]["status"] == "warning"
     assert "components without a configured address were not checked" in found["installation"]["message"]
-    assert "`warrener admin discover meadow:7946`" in found["installation"]["remedy"]
+    assert "`warrener admin discover node:7946`" in found["installation"]["remedy"]
     assert "gossip has not provided" in found["broker"]["message"]
     assert "workers do not" in found["store"]["message"]

@@ -30,7 +30,7 @@ def test_edges_connect_each_task_to_its_dependents() -> None:
 def test_tasks_with_same_neighbors_share_one_row() -> None:
     siblings = "bcde"
     assert (
-        render_graph("abcdef", *(f"a{one}" for one in siblings), *(f"{one}f" for one in siblings))
+        render_graph("abcdef", *(f"a{sibling}" for sibling in siblings), *(f"{sibling}f" for sibling in siblings))
         == "○ a\n● b c d e\n● f"
     )
 

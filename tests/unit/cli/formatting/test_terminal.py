@@ -56,9 +56,9 @@ def test_table_is_truncated_only_if_terminal_width_is_known(
 
 
 def test_json_output_is_lossless_and_has_no_control_characters() -> None:
-    reported = {"text": "\x1b[31mred\u202e \u200bnaïve"}
-    assert json.loads(format_json(reported)) == reported
-    assert strip_control_characters(format_json(reported)) == format_json(reported)
+    data = {"text": "\x1b[31mred\u202e \u200bnaïve"}
+    assert json.loads(format_json(data)) == data
+    assert strip_control_characters(format_json(data)) == format_json(data)
     assert "ï" in format_json({"text": "naïve"})
 
 

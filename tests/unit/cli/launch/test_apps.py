@@ -21,7 +21,7 @@ def _write_app_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "my_empty.py").write_text("")
     (tmp_path / "my_broken.py").write_text("\n1 / 0\n")
     (tmp_path / "my_needy.py").write_text("import no_such_module_at_all\n")
-    (tmp_path / "my_twin.py").write_text('import warrener\nx = warrener.Worker("one")\n')
+    (tmp_path / "my_duplicate.py").write_text('import warrener\nx = warrener.Worker("one")\n')
 
 
 def test_loads_all_workers_of_module_or_only_named_one() -> None:
@@ -38,7 +38,7 @@ def test_loads_all_workers_of_module_or_only_named_one() -> None:
         (["my_broken"], r"ZeroDivisionError: division by zero \(my_broken.py:2\)"),
         (["my_needy"], "needs no_such_module_at_all"),
         (["my_workers.py"], "expected a module name"),
-        (["my_workers", "my_twin"], "two workers are named 'one'"),
+        (["my_workers", "my_duplicate"], "two workers are named 'one'"),
     ],
 )
 def test_app_that_cannot_be_loaded_is_rejected_with_reason(named: list[str], message: str) -> None:

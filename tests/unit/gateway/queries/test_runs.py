@@ -31,7 +31,7 @@ def test_groups_are_counted_with_and_without_limit(harness: SchedulerHarness) ->
     run = submit_run(harness, tasks, groups={"bound": {"max": 1}})
     harness.advance(seconds=1)
     groups = harness.transact(lambda tx: build_group_page(tx, run)).groups
-    assert {one.name: sum(one.counts.values()) for one in groups} == {"": 5, "bound": 1, "loose": 3, "m": 2}
+    assert {group.name: sum(group.counts.values()) for group in groups} == {"": 5, "bound": 1, "loose": 3, "m": 2}
 
 
 def test_child_run_shows_its_parent_run(harness: SchedulerHarness, capsys: pytest.CaptureFixture[str]) -> None:

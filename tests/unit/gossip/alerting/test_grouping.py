@@ -42,18 +42,20 @@ class GroupingState:
         self.destinations = [AlertDestination(f"mail:{n}", WINDOW) for n in range(destinations)]
 
     def process(self, rows: list[AlertRow], now: datetime) -> None:
-        latest = {one.incident: one for one in sorted(self.incidents.values(), key=lambda one: one.id)}
+        latest = {incident.incident: incident for incident in sorted(self.incidents.values(), key=lambda item: item.id)}
         done, updates = classify_alerts(rows, latest)
-        assert sorted(done.opened + done.dropped) == [one.id for one in rows]
-        by_id = {one.id: one for one in rows}
+        assert sorted(done.opened + done.dropped) == [row.id for row in rows]
+        by_id = {row.id: row for row in rows}
         self.incidents.update({number: by_id[number] for number in done.opened})
         for number, at, text in done.resolved:
             self.incidents[number].resolved_at, self.incidents[number].resolution = at, text
-        last = {(one.destination, one.group): one for one in self.notifications}
+        last = {(notification.destination, notification.group): notification for notification in self.notifications}
         for notification in group_into_notifications(
             updates, lambda _: self.destinations, last, now, lambda: str(next(self.numbers))
         ):
-            self.notifications = [one for one in self.notifications if one.token != notification.token] + [notification]
+            self.notifications = [item for item in self.notifications if item.token != notification.token] + [
+                notification
+            ]
 
     def send(self, now: datetime) -> None:
         for notification in self.notifications:
@@ -105,7 +107,7 @@ def test_at_most_one_incident_per_key_is_open(events: list) -> None:
     ]
     state.process(rows, NOW)
 
-    running = [one.incident for one in state.incidents.values() if one.resolved_at is None]
+    running = [incident.incident for incident in state.incidents.values() if incident.resolved_at is None]
     assert len(running) == len(set(running))
 
 
@@ -116,9 +118,9 @@ def test_notifications_of_group_are_at_least_one_window_apart(pauses: list[int])
         now += timedelta(seconds=pause_s)
         state.send(now)
         state.process([row(number, subject=str(number))], now)
-    dues = sorted(notification.due_at for notification in state.notifications)
-    assert dues[0] == NOW + timedelta(seconds=pauses[0]) + WINDOW / 10
-    assert all(later - earlier >= WINDOW for earlier, later in itertools.pairwise(dues))
+    due_times = sorted(notification.due_at for notification in state.notifications)
+    assert due_times[0] == NOW + timedelta(seconds=pauses[0]) + WINDOW / 10
+    assert all(later - earlier >= WINDOW for earlier, later in itertools.pairwise(due_times))
 
 
 def test_burst_of_alerts_yields_one_notification_with_truncated_list() -> None:

@@ -27,8 +27,8 @@ def list_alerts(
     alerts: MemberAlerts, event_type: MembershipEventType, s: float = 0, member: Member = A
 ) -> list[tuple[str, bool]]:
     return [
-        (one.kind, one.resolved)
-        for one in alerts.handle_changes([MembershipEvent(event_type, member)], NOW + timedelta(seconds=s))
+        (item.kind, item.resolved)
+        for item in alerts.handle_changes([MembershipEvent(event_type, member)], NOW + timedelta(seconds=s))
     ]
 
 
@@ -42,9 +42,9 @@ def test_member_failure_raises_alert_and_recovery_resolves_it() -> None:
 
 
 def test_site_is_taken_from_worker_tags_if_agent_has_no_site_tag() -> None:
-    reported = {"w:job-a": format_worker_tag(WorkerTag(TaskKind.JOB, "up", "b1", 3, 4, site="lab"))}
+    member_tags = {"w:job-a": format_worker_tag(WorkerTag(TaskKind.JOB, "up", "b1", 3, 4, site="lab"))}
     (alert,) = MemberAlerts().handle_changes(
-        [MembershipEvent(MembershipEventType.FAILED, Member("a", MemberStatus.FAILED, tags=reported))], NOW
+        [MembershipEvent(MembershipEventType.FAILED, Member("a", MemberStatus.FAILED, tags=member_tags))], NOW
     )
     assert alert.site == "lab"
 
@@ -63,7 +63,7 @@ def test_members_alive_at_startup_resolve_alerts_from_before_restart() -> None:
     )
     alerts = MemberAlerts().handle_changes(events, NOW)
 
-    assert [(one.kind, one.subject, one.resolved) for one in alerts] == [
+    assert [(alert.kind, alert.subject, alert.resolved) for alert in alerts] == [
         (AlertKind.MEMBER_FAILED, "a", True),
         (AlertKind.MEMBER_LEFT, "a", True),
         (AlertKind.MEMBER_FAILED, "b", False),

@@ -88,7 +88,7 @@ class AlertingTestbed:
 
     def make_processor(
         self,
-        process_id: str = "desk-1",
+        process_id: str = "processor-1",
         store: Any = None,
         settings: Settings = SETTINGS,
         ahead: timedelta = timedelta(),
@@ -125,7 +125,9 @@ class AlertingTestbed:
     async def write_alerts(self, *alerts: Alert) -> None:
         """Write alerts to the store, as a scheduler does."""
         await self.store.migrate(shards=4)
-        await self.store.transact(lambda tx: tx.write(ChangeSet(alerts=[(one, self.clock.now()) for one in alerts])))
+        await self.store.transact(
+            lambda tx: tx.write(ChangeSet(alerts=[(alert, self.clock.now()) for alert in alerts]))
+        )
 
     async def alerts(self) -> Sequence[AlertRow]:
         return await self.store.read(lambda tx: tx.alerts.list(AlertFilter()))
@@ -531,7 +533,9 @@ def test_email_sent_just_before_outage_is_not_resent_by_other_processor() -> Non
             return await send_succeeds()
 
         testbed.mail.act = take
-        async with testbed.running(testbed.make_processor(store=one), testbed.make_processor("desk-2", store=other)):
+        async with testbed.running(
+            testbed.make_processor(store=one), testbed.make_processor("processor-2", store=other)
+        ):
             await testbed.write_alerts(HOST_FAILED)
             await asyncio.sleep(150)
             assert testbed.mail.subjects.count("Host failed: host-1") == 1

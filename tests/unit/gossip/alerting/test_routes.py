@@ -42,7 +42,7 @@ MOMENTS = st.integers(0, 2_000_000_000).map(lambda seconds: datetime.fromtimesta
 def test_quiet_end_is_in_future_and_outside_quiet_hours(hours: tuple[QuietHours, ...], now: datetime) -> None:
     until = get_quiet_end(hours, now)
 
-    assert (until is not None) == any(one.get_end(now) is not None for one in hours)
+    assert (until is not None) == any(item.get_end(now) is not None for item in hours)
     if until is not None:
         assert now < until <= now + timedelta(days=15)
         if until <= now + timedelta(days=9):

@@ -25,16 +25,14 @@ def settings_in(directory: Path, **more: Any) -> Settings:
 
 
 def tags_of(plan: SerfAgentConfig) -> dict[str, str]:
-    reported = render_config_file(plan, "hare-1", rpc_port=1, rpc_auth="x", snapshot=plan.directory / "snapshot")[
-        "tags"
-    ]
-    assert isinstance(reported, dict)
-    return reported
+    config = render_config_file(plan, "hare-1", rpc_port=1, rpc_auth="x", snapshot=plan.directory / "snapshot")["tags"]
+    assert isinstance(config, dict)
+    return config
 
 
 async def test_agent_advertises_its_site_in_tags(tmp_path: Path) -> None:
-    reported = tags_of(await build_agent_config(settings_in(tmp_path, site="lab")))
-    assert get_site_from_tags(reported) == "lab"
+    member_tags = tags_of(await build_agent_config(settings_in(tmp_path, site="lab")))
+    assert get_site_from_tags(member_tags) == "lab"
 
 
 async def test_query_only_agent_has_query_only_tag(tmp_path: Path) -> None:
@@ -44,5 +42,5 @@ async def test_query_only_agent_has_query_only_tag(tmp_path: Path) -> None:
 
 
 async def test_longest_site_name_leaves_most_tag_space_for_workers(tmp_path: Path) -> None:
-    reported = tags_of(await build_agent_config(settings_in(tmp_path, site="s" * 64)))
-    assert len(msgpack.packb(reported)) < MAX_TAGS_BYTES / 5
+    member_tags = tags_of(await build_agent_config(settings_in(tmp_path, site="s" * 64)))
+    assert len(msgpack.packb(member_tags)) < MAX_TAGS_BYTES / 5

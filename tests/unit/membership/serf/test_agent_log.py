@@ -47,9 +47,9 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
             "the seed 10.0.0.9:7946 does not respond (i/o timeout)",
         ),
         (
-            "* Failed to resolve meadow:7946: lookup meadow on 10.0.0.1:53: no such host",
+            "* Failed to resolve node:7946: lookup node on 10.0.0.1:53: no such host",
             AgentProblemKind.SEED,
-            "cannot resolve the seed meadow:7946",
+            "cannot resolve the seed node:7946",
         ),
         (
             (
@@ -95,10 +95,10 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
     ],
 )
 def test_error_line_is_translated_to_problem(line: str, error: AgentProblemKind, part: str) -> None:
-    reported = parse_agent_problem(f"    {line}")
-    assert reported is not None
-    assert reported.kind is error
-    assert part in reported.message
+    problem = parse_agent_problem(f"    {line}")
+    assert problem is not None
+    assert problem.kind is error
+    assert part in problem.message
 
 
 @pytest.mark.parametrize(

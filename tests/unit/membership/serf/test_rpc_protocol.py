@@ -108,10 +108,10 @@ def test_arbitrary_bytes_raise_only_protocol_error(chunks):
 @settings(max_examples=case_count(300))
 @given(body=bodies, event=st.sampled_from([b"member-join", b"user", b"query", None]), members=values)
 def test_arbitrary_body_raises_only_protocol_error(body, event, members):
-    strange = ResponseBody({**body.fields, b"Event": event, b"Members": members})
+    unexpected = ResponseBody({**body.fields, b"Event": event, b"Members": members})
     for read in (parse_event, parse_members, parse_stats):
         with suppress(SerfProtocolError):
-            read(strange)
+            read(unexpected)
 
 
 @pytest.mark.parametrize(

@@ -86,7 +86,7 @@ def test_task_without_estimate_is_expected_to_take_one_second(harness: Scheduler
     }
 
 
-PARTLY_ESTIMATED_TASKS: dict[str, Any] = {"a": call(), "b": call(), "said": call(expected_duration=7)}
+PARTLY_ESTIMATED_TASKS: dict[str, Any] = {"a": call(), "b": call(), "estimated": call(expected_duration=7)}
 
 
 def record_run_times(harness: SchedulerHarness, **seconds: float) -> None:
@@ -99,23 +99,23 @@ def record_run_times(harness: SchedulerHarness, **seconds: float) -> None:
 
 def test_previous_run_time_is_used_as_estimate(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
-    record_run_times(harness, a=40, b=0.5, said=100)
-    assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "said": 7}
+    record_run_times(harness, a=40, b=0.5, estimated=100)
+    assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "estimated": 7}
 
 
 def test_recorded_run_times_survive_scheduler_restart(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
-    record_run_times(harness, a=40, b=0.5, said=100)
+    record_run_times(harness, a=40, b=0.5, estimated=100)
     assert harness.engine.state.history.has_unsaved
     harness.transact(lambda tx: harness.engine.save_run_times(tx, harness.now))
     assert not harness.engine.state.history.has_unsaved
     harness.crash()
-    assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "said": 7}
+    assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "estimated": 7}
 
 
 def test_recorded_run_times_survive_state_reload(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
-    record_run_times(harness, a=40, b=0.5, said=100)
+    record_run_times(harness, a=40, b=0.5, estimated=100)
     harness.acquire_shards()
     assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS))["a"] == 40
 
@@ -141,7 +141,7 @@ def test_paths_are_recomputed_only_when_estimates_change(
     harness.add_workers(FakeWorker("call-a", slots=100))
     harness.submit(PARTLY_ESTIMATED_TASKS, *(RunSubmission(key=f"r{n}") for n in range(20)))
     assert computed == [3]
-    record_run_times(harness, a=40, b=0.5, said=100)
+    record_run_times(harness, a=40, b=0.5, estimated=100)
     harness.submit(PARTLY_ESTIMATED_TASKS)
     assert computed == [3, 3]
     harness.submit(PATHS)

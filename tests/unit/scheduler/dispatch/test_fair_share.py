@@ -22,7 +22,7 @@ def test_every_priority_gets_minimum_share_of_starts_under_urgent_load() -> None
     runs = {cluster.submit(sleep_jobs(700 if level == 9 else 50, 1), priority=level): level for level in range(10)}
     cluster.add_worker("a", 20)
     cluster.run_for(100, lambda: len(cluster.starts) >= 700)
-    levels = [runs[one.dispatch.run] for one in cluster.starts]
+    levels = [runs[start.dispatch.run] for start in cluster.starts]
     for first in range(300):
         counts = Counter(levels[first : first + 400])
         assert counts[0] >= 20
@@ -42,8 +42,8 @@ def get_usage_shares(cluster: ClusterHarness, since_s: float = 0) -> dict[str, f
     """Return each owner's fraction of all slot-seconds used since `since_s`."""
     owners = {run: cluster.first_scheduler.get_run(run).owner for run in cluster.first_scheduler.list_runs()}
     used: dict[str, float] = defaultdict(float)
-    for one in cluster.starts:
-        used[owners[one.dispatch.run]] += max(0, min(one.ends_s, cluster.now_s) - max(one.at_s, since_s))
+    for start in cluster.starts:
+        used[owners[start.dispatch.run]] += max(0, min(start.ends_s, cluster.now_s) - max(start.at_s, since_s))
     return {owner: seconds / sum(used.values()) for owner, seconds in used.items()}
 
 
@@ -119,7 +119,7 @@ def test_urgent_tasks_start_in_reserved_slots_and_excess_tasks_expire(seed: int)
         cluster.add_worker(name)
     for level in range(4):
         cluster.submit({f"t{n}": sleep_job(cluster.rng.choice((1, 2, 999))) for n in range(40)}, priority=level)
-    cluster.run_for(60, lambda: sum(one.ends_s > 900 for one in cluster.running) >= 9)
+    cluster.run_for(60, lambda: sum(attempt.ends_s > 900 for attempt in cluster.running) >= 9)
     cluster.run_for(3)
     urgent = cluster.submit(sleep_jobs(5, 60), task_class="urgent")
     cluster.run_for(8)
@@ -190,7 +190,7 @@ def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None
     cluster.run_for(1)
     cluster.add_worker("a", 300)
     cluster.run_for(30)
-    assert [one.dispatch.run for one in cluster.starts] == [other]
+    assert [start.dispatch.run for start in cluster.starts] == [other]
     cluster.first_scheduler.transact(lambda tx: tx.suspensions.delete(what, name))
     cluster.run_for(4)
     assert cluster.first_scheduler.get_run(paused_run).state == "succeeded"
@@ -202,7 +202,7 @@ def test_class_sets_order_of_its_tasks(within: str, order: list[int]) -> None:
     runs = [cluster.submit(sleep_jobs(1, 1, expected_duration=seconds)) for seconds in (1, 9, 5)]
     cluster.add_worker("a", 1)
     cluster.run_for(5)
-    assert [runs.index(one.dispatch.run) for one in cluster.starts] == order
+    assert [runs.index(start.dispatch.run) for start in cluster.starts] == order
 
 
 def test_task_keeps_its_age_when_priority_changes() -> None:
@@ -229,7 +229,7 @@ def test_tasks_of_any_size_all_start_and_leave_strict_reserve_free(seed: int) ->
         cluster.add_worker(name, 8)
 
     def have_all_started() -> bool:
-        assert sum(one.dispatch.slots for one in cluster.running) <= 8 * workers - 3
+        assert sum(attempt.dispatch.slots for attempt in cluster.running) <= 8 * workers - 3
         return len(cluster.starts) == 18
 
     for _ in range(6):
@@ -254,7 +254,7 @@ def test_very_short_tasks_alternate_between_owners_one_quantum_at_a_time() -> No
     ada, bob = (cluster.submit(sleep_jobs(9, 1, expected_duration=0.04), owner) for owner in ("ada", "bob"))
     cluster.add_worker("a", 9)
     cluster.run_for(1)
-    assert [one.dispatch.run for one in cluster.starts] == [ada] * 3 + [bob] * 3 + [ada] * 3
+    assert [start.dispatch.run for start in cluster.starts] == [ada] * 3 + [bob] * 3 + [ada] * 3
 
 
 @pytest.mark.parametrize("schedulers", [1, 2])

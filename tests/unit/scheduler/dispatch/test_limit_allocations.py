@@ -79,11 +79,11 @@ class SharedLimitModel:
                     row = make_task_row(RUN, scheduling_key=SchedulingKey(TaskQueue("job"), "tape"))
                     one.limits.record_demand(row, row.scheduling_key, 3, ("limit", "tape"), NOW)
                 self._rebalance(one)
-        return sum(one.limits.caps.get("tape", 0) for one in self._schedulers if one.epochs)
+        return sum(scheduler.limits.caps.get("tape", 0) for scheduler in self._schedulers if scheduler.epochs)
 
     def in_flight(self) -> int:
         counts = run_sync(self._store.read(lambda tx: tx.limits.count_in_flight(range(SHARDS))))
-        return sum(use.units * one.tasks for one in counts for use in parse_limit_uses(one.key.limits))
+        return sum(use.units * count.tasks for count in counts for use in parse_limit_uses(count.key.limits))
 
     def _acquire_shards(self, one: Scheduler, *, everything: bool = False) -> None:
         """Take over shards as if their leader had stopped responding, and usually load their tasks."""

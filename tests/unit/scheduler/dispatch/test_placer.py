@@ -21,7 +21,7 @@ from warrener_services.scheduler.dispatch import placer
 
 
 def workers(cluster: ClusterHarness, run: RunId) -> Counter[str]:
-    return Counter(one.worker for one in cluster.list_starts(run))
+    return Counter(start.worker for start in cluster.list_starts(run))
 
 
 @pytest.fixture
@@ -166,7 +166,7 @@ def test_only_tasks_that_finish_in_time_start_before_planned_drain() -> None:
     cluster.run_for(1)
     cluster.submit({"long": sleep_job(30, expected_duration=30), "short": sleep_job(3, expected_duration=3)})
     cluster.run_for(25)
-    assert [(one.dispatch.task_name, one.at_s) for one in cluster.starts] == [("short", 2), ("long", 20)]
+    assert [(start.dispatch.task_name, start.at_s) for start in cluster.starts] == [("short", 2), ("long", 20)]
 
 
 def test_least_loaded_of_equal_hosts_is_chosen_first() -> None:
@@ -182,7 +182,7 @@ def test_worker_speed_is_measured_and_can_be_required(cluster: ClusterHarness) -
     cluster.slowness["gpu"] = 3
     cluster.submit({"each": sleep_job(2, for_each=[*range(100)])})
     cluster.run_for(50)
-    speeds = {one.name: one.speed for one in cluster.first_scheduler.engine.state.fleet}
+    speeds = {item.name: item.speed for item in cluster.first_scheduler.engine.state.fleet}
     assert speeds["cpu"] / speeds["gpu"] == pytest.approx(3, rel=0.2)
     plain, slow = (
         cluster.submit(sleep_jobs(2, 2, expected_duration=2)),
@@ -210,4 +210,4 @@ def test_many_unmatched_requirements_are_not_reevaluated_every_second() -> None:
     )
     cluster.add_worker("b", attribute_fields={"labels": {"rack": "7"}})
     cluster.run_for(4)
-    assert [one.dispatch.task_name for one in cluster.starts] == ["t7"]
+    assert [start.dispatch.task_name for start in cluster.starts] == ["t7"]

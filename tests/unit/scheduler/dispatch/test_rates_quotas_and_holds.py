@@ -33,14 +33,14 @@ def test_task_can_keep_limit_between_attempts(cluster: ClusterHarness, keep: str
     cluster.run_for(3)
     cluster.first_scheduler.crash()
     cluster.run_for(12)
-    assert "".join(one.dispatch.task_name for one in cluster.starts) == order
+    assert "".join(start.dispatch.task_name for start in cluster.starts) == order
 
 
 def test_limit_name_can_come_from_parameters(cluster: ClusterHarness) -> None:
     tasks, top = sleep_jobs(1, 9, limits="writer:{{ params.tile }}"), {"params": {"tile": ""}}
     runs = [cluster.submit(tasks, top=top, params={"tile": tile}) for tile in "xxy"]
     cluster.run_for(2)
-    assert [one.dispatch.run for one in cluster.starts] == [runs[0], runs[2]]
+    assert [start.dispatch.run for start in cluster.starts] == [runs[0], runs[2]]
     assert "is not a valid limit name" in cluster.try_submit(tasks, top=top, params={"tile": "a@call.b"}).problems[0]
 
 
@@ -109,7 +109,7 @@ def test_task_waiting_for_rate_token_holds_no_other_limit(cluster: ClusterHarnes
     cluster.submit(sleep_jobs(2, 1, limits=["api", "tape"]), priority=9)
     cluster.submit({"other": sleep_job(1, limits="tape")})
     cluster.run_for(5)
-    assert [one.dispatch.task_name for one in cluster.starts] == ["t0", "other"]
+    assert [start.dispatch.task_name for start in cluster.starts] == ["t0", "other"]
 
 
 def test_hold_blocks_tasks_until_it_expires(cluster: ClusterHarness) -> None:
@@ -119,7 +119,7 @@ def test_hold_blocks_tasks_until_it_expires(cluster: ClusterHarness) -> None:
     )
     cluster.submit({name: sleep_job(1, limits=f"writer:{name}") for name in "xy"})
     cluster.run_for(9)
-    assert [(one.dispatch.task_name, one.at_s > 5) for one in cluster.starts] == [("y", False), ("x", True)]
+    assert [(start.dispatch.task_name, start.at_s > 5) for start in cluster.starts] == [("y", False), ("x", True)]
 
 
 def test_quotas_limit_tasks_and_runs_per_owner(cluster: ClusterHarness) -> None:
@@ -174,9 +174,9 @@ class LimitFaultScenario:
     def check_limits_and_finished(self) -> bool:
         """Assert that no limit is exceeded, and return whether all runs have finished."""
         taken = {
-            (limit["name"], limit["units"], one.dispatch.ref)
-            for one in self.cluster.running
-            for limit in self.runs[one.dispatch.run]
+            (limit["name"], limit["units"], attempt.dispatch.ref)
+            for attempt in self.cluster.running
+            for limit in self.runs[attempt.dispatch.run]
         }
         for name, maximum in LIMIT_SIZES.items():
             assert sum(units for limit_name, units, _ in taken if limit_name == name) <= maximum

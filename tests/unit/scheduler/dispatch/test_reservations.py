@@ -17,9 +17,9 @@ from warrener.core.ids import get_run_shard
 def get_reservation_bounds(cluster: ClusterHarness) -> list[float]:
     """Return the latest start time that each reservation states, in seconds from now."""
     return [
-        one.vacancy.in_s
+        reservation.vacancy.in_s
         for harness in cluster.schedulers
-        for one in harness.engine.state.attempts.queue_loads["job"].reservations.values()
+        for reservation in harness.engine.state.attempts.queue_loads["job"].reservations.values()
     ]
 
 
@@ -69,7 +69,7 @@ def cluster() -> ClusterHarness:
 
 
 def names(cluster: ClusterHarness) -> list[str]:
-    return [one.dispatch.task_name for one in cluster.starts[1:]]
+    return [start.dispatch.task_name for start in cluster.starts[1:]]
 
 
 def test_only_tasks_that_finish_in_time_backfill_reserved_slots(cluster: ClusterHarness) -> None:
@@ -113,7 +113,7 @@ def test_schedulers_share_workers_that_tasks_of_both_require() -> None:
     cluster.add_worker("gpu", 4, attribute_fields={"gpus": 1})
     runs = [cluster.submit(sleep_jobs(60, 2, requires="gpu.count > 0")) for _ in range(6)]
     cluster.run_for(60)
-    starts = Counter(get_run_shard(one.dispatch.run) % 2 for run in runs for one in cluster.list_starts(run))
+    starts = Counter(get_run_shard(start.dispatch.run) % 2 for run in runs for start in cluster.list_starts(run))
     assert min(starts[0], starts[1]) >= 25
 
 

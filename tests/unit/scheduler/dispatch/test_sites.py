@@ -134,7 +134,7 @@ def test_worker_message_for_lost_attempt_is_recorded(harness: SchedulerHarness) 
     west = add_site_worker(harness, "west")
     _, grant = harness.start_job(west)
     harness.deliver(west.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST, message="its node has failed"))
-    assert [one.message for one in harness.transact(lambda tx: tx.tasks.list_attempts(grant.task))] == [
+    assert [row.message for row in harness.transact(lambda tx: tx.tasks.list_attempts(grant.task))] == [
         "its node has failed"
     ]
 

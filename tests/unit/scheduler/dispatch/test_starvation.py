@@ -84,7 +84,7 @@ def test_no_task_is_overtaken_by_newer_task_of_another_run(seed: int) -> None:
         cluster.run_for(pick((0, 1, 2)))
     cluster.run_for(200, lambda: len(cluster.starts) == tasks)
     assert len(cluster.starts) == tasks
-    rows = [cluster.first_scheduler.get_task(one.dispatch.run, one.dispatch.n) for one in cluster.starts]
+    rows = [cluster.first_scheduler.get_task(start.dispatch.run, start.dispatch.n) for start in cluster.starts]
     for old, young in permutations(rows, 2):
         if old.run != young.run and young.ready_at - old.ready_at >= ARRIVAL_WINDOW:
             assert old.dispatched_at <= young.dispatched_at
@@ -135,7 +135,7 @@ def test_short_tasks_backfill_next_to_reserve_without_delaying_large_task(slots:
     cluster.run_for(16)
     assert cluster.list_starts(heavy)
     assert {"long", "unknown"}.isdisjoint(
-        one.dispatch.task_name for one in cluster.starts if one.at_s < cluster.list_starts(heavy)[0].at_s
+        start.dispatch.task_name for start in cluster.starts if start.at_s < cluster.list_starts(heavy)[0].at_s
     )
 
 

@@ -138,7 +138,9 @@ def test_direct_call_can_still_report_shortly_after_cancel(
 ) -> None:
     run = harness.submit({"a": call()})
     other = harness.submit({"a": call()})
-    first, second = (next(one for one in harness.dispatches if one.run == which) for which in (run, other))
+    first, second = (
+        next(dispatch for dispatch in harness.dispatches if dispatch.run == which) for which in (run, other)
+    )
     if crashed:
         harness.crash()
     harness.deliver(CancelRunsMessage(owner="me", runs=[run, other]))

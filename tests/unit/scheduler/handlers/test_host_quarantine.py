@@ -97,19 +97,19 @@ def test_host_that_dies_with_three_workers_counts_one_failure(
 ) -> None:
     for name in "abc":
         worker = make_job_worker(name, instance_id=f"b{name}")
-        worker.host = "meadow"
+        worker.host = "node"
         harness.add_workers(worker)
         harness.start_job(worker)
     harness.expire_other_workers(other_worker)
     assert [
-        (one.host, one.failure_count) for one in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [("meadow", 1)]
+        (row.host, row.failure_count) for row in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [("node", 1)]
 
 
 def restart_worker(harness: SchedulerHarness, name: str, instance_id: str, ended: str, held: ClaimGrant) -> None:
     """Start a new worker instance on the shared test host, and report the attempt that instance `ended` held."""
     worker = harness.workers[name] = make_job_worker(name, instance_id=instance_id, slots=8)
-    worker.host = "meadow"
+    worker.host = "node"
     harness.now += timedelta(seconds=0.05)
     instance = EndedInstance(instance_id=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
     harness.deliver(worker.heartbeat(ended_instances=[instance]))
@@ -122,7 +122,7 @@ def test_host_that_restarts_quickly_with_three_workers_counts_one_failure(
     held = {}
     for name in "abc":
         worker = make_job_worker(name, instance_id=f"b{name}")
-        worker.host = "meadow"
+        worker.host = "node"
         harness.add_workers(worker)
         held[name] = harness.start_job(worker)[1]
     harness.advance(seconds=15)
@@ -131,16 +131,16 @@ def test_host_that_restarts_quickly_with_three_workers_counts_one_failure(
     for name, grant in held.items():
         restart_worker(harness, name, f"c{name}", f"b{name}", grant)
     assert [
-        (one.host, one.failure_count) for one in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [("meadow", 1)]
+        (row.host, row.failure_count) for row in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    ] == [("node", 1)]
 
 
 def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarness) -> None:
     worker = make_job_worker("w")
-    worker.host = "meadow"
+    worker.host = "node"
     harness.add_workers(worker)
     _, grant = harness.start_job(worker)
-    earlier = record_host_failure(None, "meadow", "its disk is full", harness.now - timedelta(seconds=1))
+    earlier = record_host_failure(None, "node", "its disk is full", harness.now - timedelta(seconds=1))
     run_sync(harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[earlier])))))
     harness.advance(seconds=15)
     restart_worker(harness, "w", "b2", "b1", grant)
@@ -151,7 +151,7 @@ def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarne
 
 def test_each_instance_in_crash_loop_counts_even_with_single_heartbeat(harness: SchedulerHarness) -> None:
     worker = make_job_worker("w", instance_id="b0", slots=8)
-    worker.host = "meadow"
+    worker.host = "node"
     harness.add_workers(worker)
     for instance in (1, 2, 3):
         harness.submit({f"t{instance}": job()})
@@ -167,7 +167,7 @@ def test_restart_counts_once_when_old_and_new_heartbeats_arrive_together(harness
     before, after = [], []
     for name in "abc":
         old, new = make_job_worker(name, instance_id=f"b{name}"), make_job_worker(name, instance_id=f"c{name}")
-        old.host = new.host = "meadow"
+        old.host = new.host = "node"
         harness.add_workers(old)
         _, held = harness.start_job(old)
         instance = EndedInstance(instance_id=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)

@@ -32,9 +32,9 @@ def test_heartbeats_keep_attempt_alive_until_they_stop(harness: SchedulerHarness
 def test_forged_heartbeat_does_not_extend_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     harness.advance(seconds=20)
-    thief = FakeWorker("job-z", TaskKind.JOB)
-    harness.deliver(thief.heartbeat(grant), worker.heartbeat(grant.model_copy(update={"token": "0" * 32})))
-    assert (thief.extended, worker.extended) == ([], [])
+    impostor = FakeWorker("job-z", TaskKind.JOB)
+    harness.deliver(impostor.heartbeat(grant), worker.heartbeat(grant.model_copy(update={"token": "0" * 32})))
+    assert (impostor.extended, worker.extended) == ([], [])
     harness.advance(seconds=16)
     assert harness.get_task(run).state is not TaskState.RUNNING
 
@@ -148,8 +148,8 @@ def test_false_and_flapping_membership_never_ends_live_attempt(
     run, grant = harness.start_job(worker)
     false_statuses = ("failed", "left", "failed", "alive", "failed", "leaving", "failed", "failed")
     for round_ in range(60):  # Ten minutes, which is twenty lease periods.
-        reported = [MemberInfo(name="job-a", status=false_statuses[round_ % len(false_statuses)])]
-        harness.deliver(MembershipUpdate(members=[] if full and round_ % 5 == 4 else reported, is_snapshot=full))
+        members = [MemberInfo(name="job-a", status=false_statuses[round_ % len(false_statuses)])]
+        harness.deliver(MembershipUpdate(members=[] if full and round_ % 5 == 4 else members, is_snapshot=full))
         harness.advance(seconds=9)
         harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")], is_snapshot=full))
         assert harness.get_task(run).state in (TaskState.RUNNING, TaskState.UNREACHABLE)

@@ -29,7 +29,7 @@ def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: 
     harness.now += ROW_QUARANTINE_TIME
     harness.advance(seconds=2)
     done = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
-    assert ([one.action for one in done], harness.get_run(run).paused_at) == (["pause", "resume"], None)
+    assert ([item.action for item in done], harness.get_run(run).paused_at) == (["pause", "resume"], None)
 
 
 def test_aging_raises_priority_of_tasks_in_ready_window(harness: SchedulerHarness) -> None:

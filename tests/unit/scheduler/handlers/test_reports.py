@@ -74,7 +74,7 @@ def test_failed_direct_call_records_worker_of_every_attempt(harness: SchedulerHa
     run = harness.submit({"a": call(retry={"count": 1, "delay": "1s"})})
     harness.deliver(call_worker.report(harness.last_dispatch(), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_task(run).worker is None
-    assert [one.worker for one in harness.transact(lambda tx: tx.tasks.list_attempts(TaskRef(run, 0)))] == [
+    assert [row.worker for row in harness.transact(lambda tx: tx.tasks.list_attempts(TaskRef(run, 0)))] == [
         call_worker.name
     ]
     harness.advance(seconds=2)
@@ -153,15 +153,15 @@ def test_forged_report_is_not_applied_and_is_recorded_if_token_was_stolen(
 ) -> None:
     run = harness.submit({"a": job(), "b": call()})
     grant, direct = harness.grant(worker, harness.last_dispatch("a")), harness.last_dispatch("b")
-    thief = FakeWorker("job-z", TaskKind.JOB)
-    harness.add_workers(thief)
-    harness.deliver(thief.report(grant))  # The token is valid, but the worker is wrong.
+    impostor = FakeWorker("job-z", TaskKind.JOB)
+    harness.add_workers(impostor)
+    harness.deliver(impostor.report(grant))  # The token is valid, but the worker is wrong.
     harness.deliver(worker.report(grant.model_copy(update={"token": "0" * 32})))
     harness.deliver(call_worker.report(direct.model_copy(update={"token": "0" * 32})))
     assert harness.get_states(run) == {"a": TaskState.RUNNING, "b": TaskState.DISPATCHED}
     assert harness.list_stale_reasons(run, 0) == ["its claim token is not valid for this attempt"]
     assert harness.list_stale_reasons(run, 1) == []
-    assert worker.receipts == thief.receipts == call_worker.receipts == []
+    assert worker.receipts == impostor.receipts == call_worker.receipts == []
 
 
 def test_job_report_without_claim_is_not_applied(harness: SchedulerHarness, worker: FakeWorker) -> None:

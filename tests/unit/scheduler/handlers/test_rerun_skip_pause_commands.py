@@ -59,7 +59,7 @@ def test_rerun_includes_all_downstream_tasks(harness: SchedulerHarness, call_wor
     succeed(harness, call_worker, "b", "c")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     first = harness.get_task(run).ref
-    assert [one.transition for one in harness.transact(lambda tx: tx.tasks.list_attempts(first))] == ["succeed"]
+    assert [row.transition for row in harness.transact(lambda tx: tx.tasks.list_attempts(first))] == ["succeed"]
     harness.check_invariants()
 
 
@@ -213,11 +213,11 @@ def test_rerun_of_task_waiting_for_approval_requests_approval_again(harness: Sch
 def test_failed_task_cannot_be_skipped_while_its_handler_is_active(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = harness.submit({"a": call(), "mend": call(needs=[{"task": "a", "on": "failed"}])})
+    run = harness.submit({"a": call(), "repair": call(needs=[{"task": "a", "on": "failed"}])})
     fail(harness, call_worker, "a")
     assert (
         send_command(harness, run, "skip", tasks=["a"])
-        == "mend is dispatched, and would run twice; wait for it to finish"
+        == "repair is dispatched, and would run twice; wait for it to finish"
     )
 
 

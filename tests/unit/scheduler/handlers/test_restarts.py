@@ -57,8 +57,8 @@ def test_heartbeat_of_earlier_instance_does_not_end_later_instance(harness: Sche
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
-@pytest.mark.parametrize("thief", ["job-a", "job-z"])
-def test_worker_instance_cannot_be_ended_with_token_of_another_worker(harness: SchedulerHarness, thief: str) -> None:
+@pytest.mark.parametrize("impostor", ["job-a", "job-z"])
+def test_worker_instance_cannot_be_ended_with_token_of_another_worker(harness: SchedulerHarness, impostor: str) -> None:
     old, other = (
         FakeWorker("job-a", TaskKind.JOB, instance_id="b1"),
         FakeWorker("job-z", TaskKind.JOB, instance_id="b9"),
@@ -67,7 +67,7 @@ def test_worker_instance_cannot_be_ended_with_token_of_another_worker(harness: S
     run, _ = harness.start_job(old)
     harness.add_workers(other)
     _, own = harness.start_job(other)
-    liar = FakeWorker(thief, TaskKind.JOB, instance_id="b7")
+    liar = FakeWorker(impostor, TaskKind.JOB, instance_id="b7")
     harness.deliver(make_first_heartbeat(liar, proof=own, instance_id="b1"))
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 

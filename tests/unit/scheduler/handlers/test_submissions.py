@@ -83,7 +83,7 @@ def get_reply_keys(harness: SchedulerHarness) -> list[list[str]]:
     """Return the run keys in each submit reply that the last tick sent."""
     messages = [message for message in harness.effects.best_effort_messages if message.kind == SubmitReply.KIND]
     assert all(len(message.body) <= MAX_BODY_BYTES for message in messages)
-    return [[result.key for result in decode(one.kind, one.body, SubmitReply).results] for one in messages]
+    return [[result.key for result in decode(message.kind, message.body, SubmitReply).results] for message in messages]
 
 
 def test_submissions_without_correlation_id_share_one_reply_per_queue(harness: SchedulerHarness) -> None:

@@ -153,9 +153,9 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
     assert all(run.is_finished for run in all_runs())
     assert max(Counter(start.dispatch.run for start in cluster.starts).values()) > 1, "no run has restarted"
     assert not any(
-        one.deferred
+        row.deferred
         for run in all_runs()
-        for one in cluster.first_scheduler.transact(lambda tx, run=run: tx.commands.list_by_run(run.id))
+        for row in cluster.first_scheduler.transact(lambda tx, run=run: tx.commands.list_by_run(run.id))
     )
 
 
@@ -248,7 +248,7 @@ def test_concurrent_reruns_distinguish_queued_refused_and_restarted_runs() -> No
 
     refused, *queued = call_gateway(events_harness, rerun_all())
     assert "the run has no failed tasks" in str(refused)
-    assert ["is queued" in one.pending for one in queued] == [True] * 2
+    assert ["is queued" in item.pending for item in queued] == [True] * 2
     assert_one_at_a_time(events_harness, failed)
 
 

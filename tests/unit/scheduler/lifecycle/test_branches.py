@@ -68,25 +68,25 @@ def test_switch_on_output_fails_if_no_case_matches(harness: SchedulerHarness, ca
 
 
 def test_successful_handler_recovers_failure(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(), "b": call(needs=["a"]), "mend": call(**FAILS, handles_failure=True)})
+    run = harness.submit({"a": call(), "b": call(needs=["a"]), "repair": call(**FAILS, handles_failure=True)})
     fail(harness, call_worker, "a")
     assert harness.get_run(run).failed == 1
-    succeed(harness, call_worker, "mend")
+    succeed(harness, call_worker, "repair")
     assert harness.get_states(run) == {
         "a": TaskState.FAILED,
         "b": TaskState.UPSTREAM_FAILED,
-        "mend": TaskState.SUCCEEDED,
+        "repair": TaskState.SUCCEEDED,
     }
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.SUCCEEDED, 0)
     assert [(alert.subject, alert.resolved) for alert in harness.alerts] == [(f"{run}/a", False), (f"{run}/a", True)]
 
 
 def test_two_handlers_recover_same_failure_only_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    handlers = {name: call(**FAILS, handles_failure=True) for name in ("mend", "tell")}
+    handlers = {name: call(**FAILS, handles_failure=True) for name in ("repair", "tell")}
     run = harness.submit({"a": call(), "other": call(), **handlers})
     fail(harness, call_worker, "a")
     fail(harness, call_worker, "other")
-    succeed(harness, call_worker, "mend")
+    succeed(harness, call_worker, "repair")
     succeed(harness, call_worker, "tell")
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.FAILED, 1)
 
@@ -95,32 +95,32 @@ def test_handler_recovers_failures_regardless_of_finish_order(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     either = [{"task": "a", "on": "failed"}, {"task": "b", "on": "failed"}]
-    tasks = {"a": call(), "b": call(), "mend": call(needs=either, join="any", handles_failure=True)}
+    tasks = {"a": call(), "b": call(), "repair": call(needs=either, join="any", handles_failure=True)}
     before, together = harness.submit(tasks), harness.submit(tasks, RunSubmission(key="again"))
     for run in (before, together):
         dispatches = {dispatch.task_name: dispatch for dispatch in harness.dispatches if dispatch.run == run}
         harness.deliver(
             call_worker.report(dispatches["a"], AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no")
         )
-        handler_report = call_worker.report(harness.last_dispatch("mend"))
+        handler_report = call_worker.report(harness.last_dispatch("repair"))
         last = call_worker.report(dispatches["b"], AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no")
         harness.deliver(handler_report, last) if run == together else [
-            harness.deliver(one) for one in (handler_report, last)
+            harness.deliver(item) for item in (handler_report, last)
         ]
         assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.SUCCEEDED, 0)
 
 
 def test_failed_handler_recovers_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(), "mend": call(**FAILS, handles_failure=True)})
+    run = harness.submit({"a": call(), "repair": call(**FAILS, handles_failure=True)})
     fail(harness, call_worker, "a")
-    fail(harness, call_worker, "mend")
+    fail(harness, call_worker, "repair")
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.FAILED, 2)
 
 
 def test_failure_handler_is_skipped_without_failure(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(), "mend": call(**FAILS, handles_failure=True)})
+    run = harness.submit({"a": call(), "repair": call(**FAILS, handles_failure=True)})
     succeed(harness, call_worker, "a")
-    assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "mend": TaskState.SKIPPED}
+    assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "repair": TaskState.SKIPPED}
     assert harness.get_task(run, 1).message == "a has succeeded"
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
@@ -171,23 +171,23 @@ def test_retry_reopens_and_rerenders_tasks_downstream_of_failure(
     run = harness.submit({
         "a": call(), "b": call(),
         "after": call(needs=[{"task": "a", "on": "done"}], args={"it": "{{ tasks.a.state }}"}),
-        "mend": call(**FAILS),
+        "repair": call(**FAILS),
     })  # fmt: skip
     succeed(harness, call_worker, "b")
     fail(harness, call_worker, "a")
     assert harness.last_dispatch("after").body["args"] == {"it": "failed"}
     succeed(harness, call_worker, "after")
-    succeed(harness, call_worker, "mend")
+    succeed(harness, call_worker, "repair")
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {
-        "a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED, "after": TaskState.WAITING, "mend": TaskState.WAITING,
+        "a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED, "after": TaskState.WAITING, "repair": TaskState.WAITING,
     }  # fmt: skip
     succeed(harness, call_worker, "a")
     assert harness.last_dispatch("after").body["args"] == {"it": "succeeded"}
     succeed(harness, call_worker, "after")
-    assert harness.get_states(run)["mend"] is TaskState.SKIPPED
+    assert harness.get_states(run)["repair"] is TaskState.SKIPPED
     assert harness.get_run(run).state == RunState.SUCCEEDED

@@ -212,7 +212,7 @@ def test_pause_and_resume_propagate_to_nested_child_runs(harness: SchedulerHarne
         )
         for _ in range(3):
             harness.advance(seconds=1)
-        assert [harness.get_run(one).paused_at is None for one in harness.list_runs()] == [what == "resume"] * 3
+        assert [harness.get_run(item).paused_at is None for item in harness.list_runs()] == [what == "resume"] * 3
         if what == "pause":
             finish_task(harness, call_worker, "a")
             harness.advance(seconds=2)
@@ -228,7 +228,7 @@ def test_sub_workflow_runs_for_each_item(harness: SchedulerHarness, call_worker:
     assert files.keys() == {"a", "b"}
     for name in "ba":
         harness.deliver(call_worker.report(files[name], output=name.upper()))
-    assert [one["outputs"] for one in harness.last_dispatch("last").body["args"]["all"]] == [
+    assert [item["outputs"] for item in harness.last_dispatch("last").body["args"]["all"]] == [
         {"wash": "A"},
         {"wash": "B"},
     ]
@@ -396,5 +396,5 @@ def test_cancel_reaches_child_run_started_in_same_tick(harness: SchedulerHarness
     harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
     for _ in range(3):
         harness.advance(seconds=10)
-    assert [harness.get_run(one).state for one in harness.list_runs()] == [RunState.CANCELLED] * 2
+    assert [harness.get_run(run).state for run in harness.list_runs()] == [RunState.CANCELLED] * 2
     harness.check_invariants()

@@ -25,7 +25,7 @@ TASKS = {
     "a": call(),
     "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}),
     "c": call(needs=["a"], retry={"count": 1, "delay": "1s"}),
-    "mend": call(needs=[{"task": "c", "on": "failed"}], handles_failure=True),
+    "repair": call(needs=[{"task": "c", "on": "failed"}], handles_failure=True),
     "d": call(needs=["b", "c"], join="any"),
     "each": call(needs=["a"], for_each={"over": [1, 2, 3], "tolerate": 1}, args={"x": "{{ item }}"}),
     "then": call(needs=["each", "d"]),
@@ -289,7 +289,7 @@ def test_cancel_withdraws_command_whose_planning_failed(
         harness.advance(minutes=2)
     assert snapshot_run(harness, run) == before
     audit_results = [
-        (one.action, one.problem) for one in harness.transact(lambda tx: tx.commands.list_audit_entries(run))
+        (row.action, row.problem) for row in harness.transact(lambda tx: tx.commands.list_audit_entries(run))
     ]
     assert audit_results == [("rerun", "the run was cancelled before it could resume"), ("cancel", None)]
 

@@ -31,7 +31,7 @@ def make_random_tasks(size: int) -> dict[str, object]:
     """Return `size` tasks, each of which depends on up to two random earlier tasks."""
     rng = Random(size)
     return {
-        f"t{n}": call() | {"needs": [f"t{one}" for one in rng.sample(range(n), min(n, rng.randrange(3)))]}
+        f"t{n}": call() | {"needs": [f"t{item}" for item in rng.sample(range(n), min(n, rng.randrange(3)))]}
         for n in range(size)
     }
 

@@ -222,14 +222,14 @@ def test_failure_does_not_stop_run_until_its_handler_has_finished(
     harness.add_workers(caller)
     tasks = {
         "a": call(priority=9),
-        "mend": call(needs=[{"task": "a", "on": "failed"}], handles_failure=True, priority=8),
+        "repair": call(needs=[{"task": "a", "on": "failed"}], handles_failure=True, priority=8),
         "other": call(priority=1),
         "then": call(needs=["other"]),
     }
     run = submit_run(harness, tasks, on_failure="stop")
     finish_call(harness, caller, "a", code=1)
     harness.advance(seconds=1)
-    finish_call(harness, caller, "mend", code=0 if is_recovered else 1)
+    finish_call(harness, caller, "repair", code=0 if is_recovered else 1)
     harness.advance(seconds=1)
     if is_recovered:
         finish_call(harness, caller, "other")

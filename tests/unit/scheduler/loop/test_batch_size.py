@@ -99,7 +99,7 @@ async def test_buffer_orders_by_priority_then_by_arrival() -> None:
     buffer = await make_buffer_from_subscription(subscription)
     assert buffer.is_urgent
     first, rest = buffer.take_batch(3), buffer.take_batch(10)
-    assert [one.message_id for one in (*first, *rest)] == ["c", "e", "a", "b", "d"]
+    assert [item.message_id for item in (*first, *rest)] == ["c", "e", "a", "b", "d"]
     assert not buffer
     await buffer.ack(first)
     assert subscription.settled == first

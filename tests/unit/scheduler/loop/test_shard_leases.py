@@ -39,12 +39,12 @@ class Schedulers:
         """Advance the clock `number` times, and have each scheduler renew and acquire shards as its session would."""
         for _ in range(number):
             self.now_s += LEASE_S / 4
-            for one in self.up.values():
-                if not one.epochs or await one.renew():
-                    await one.acquire()
+            for item in self.up.values():
+                if not item.epochs or await item.renew():
+                    await item.acquire()
 
     def owned(self) -> dict[str, set[int]]:
-        return {name: set(one.epochs) for name, one in self.up.items()}
+        return {name: set(item.epochs) for name, item in self.up.items()}
 
     async def assert_even(self) -> None:
         owners = Counter(row.leader for row in await self._store.read(lambda tx: tx.shards.list_all()))

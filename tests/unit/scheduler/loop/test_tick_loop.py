@@ -92,14 +92,14 @@ def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event)
         take_confirmed=list, restore_confirmed=lambda _: None, publish=lambda *_: None, wait_for_capacity=capacity
     )
     clock: Any = SimpleNamespace(now=lambda: datetime.now(UTC))
-    reported, submitted = cast("Any", buffer), cast("Any", _FakeInputBuffer())
+    reports, submissions = cast("Any", buffer), cast("Any", _FakeInputBuffer())
     return TickLoop(
         engine,
         store,
         clock,
         publisher,
-        reports=reported,
-        submissions=submitted,
+        reports=reports,
+        submissions=submissions,
         wakeup=updates,
         load=load,
         plan_large_run=lambda _: None,
@@ -180,16 +180,16 @@ async def test_postponed_submission_is_acknowledged_by_next_tick() -> None:
 
     async def apply(work: Any) -> TickEffects:
         seen = work(None)[0].seen
-        return TickEffects(postponed=[one for one in seen if one is SECOND and FIRST in seen])
+        return TickEffects(postponed=[item for item in seen if item is SECOND and FIRST in seen])
 
     updates, until = asyncio.Event(), asyncio.Event()
-    submitted = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
-    submitted.add([FIRST, SECOND])
+    submissions = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
+    submissions.add([FIRST, SECOND])
     updates.set()
     tick_loop_under_test = make_tick_loop(
         SimpleNamespace(apply=apply, state_is_ahead=False), _FakeInputBuffer(), updates
     )
-    tick_loop_under_test._submissions = submitted
+    tick_loop_under_test._submissions = submissions
     running = asyncio.create_task(tick_loop_under_test.run(until))
     async with asyncio.timeout(5):
         while [SECOND] not in settled:
@@ -213,18 +213,18 @@ async def test_only_urgent_submission_starts_overlapping_round_under_urgent_load
     async def settle(_: object) -> None: ...
 
     urgent, another = replace(FIRST, priority=9), replace(SECOND, priority=9)
-    submitted = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
-    submitted.add([urgent])
+    submissions = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
+    submissions.add([urgent])
     updates.set()
     tick_loop_under_test = make_tick_loop(
         SimpleNamespace(apply=apply, state_is_ahead=False), _FakeInputBuffer(FIRST, SECOND), updates
     )
-    tick_loop_under_test._submissions = submitted
+    tick_loop_under_test._submissions = submissions
     running = asyncio.create_task(tick_loop_under_test.run(until))
     for _ in range(20):
         await asyncio.sleep(0)
     assert started == [[FIRST, urgent]]
-    submitted.add([another])
+    submissions.add([another])
     updates.set()
     async with asyncio.timeout(5):
         while len(started) < 2:

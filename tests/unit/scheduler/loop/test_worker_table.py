@@ -44,17 +44,17 @@ def table(harness: SchedulerHarness) -> Table:
 
 def test_change_is_written_at_once(table: Table) -> None:
     worker = make_job_worker("a", slots=4)
-    assert [(one.name, one.state, one.free) for one in table.write(worker.heartbeat())] == [("a", "up", 4)]
-    assert [one.free for one in table.write(worker.heartbeat(free=1))] == [1]
+    assert [(item.name, item.state, item.free) for item in table.write(worker.heartbeat())] == [("a", "up", 4)]
+    assert [item.free for item in table.write(worker.heartbeat(free=1))] == [1]
 
 
 def test_load_and_heartbeat_time_wait_for_refresh(harness: SchedulerHarness, table: Table) -> None:
     worker, first = make_job_worker("a"), harness.now
     table.write(worker.heartbeat())
     harness.now += SECOND
-    assert [(one.load, one.last_heartbeat_at) for one in table.write(worker.heartbeat(load=0.5))] == [(0, first)]
+    assert [(item.load, item.last_heartbeat_at) for item in table.write(worker.heartbeat(load=0.5))] == [(0, first)]
     harness.now = first + REFRESH_INTERVAL
-    assert [(one.load, one.last_heartbeat_at) for one in table.write()] == [(0.5, first + SECOND)]
+    assert [(item.load, item.last_heartbeat_at) for item in table.write()] == [(0.5, first + SECOND)]
     assert REFRESH_INTERVAL + SECOND < HEARTBEAT_OVERDUE_AFTER
 
 
@@ -83,15 +83,15 @@ def test_silent_worker_has_note_if_no_scheduler_is_running(harness: SchedulerHar
 
 def test_worker_is_silent_after_clock_was_set_back(harness: SchedulerHarness, table: Table) -> None:
     table.write(make_job_worker("a").heartbeat())
-    assert [one.state for one in table.read(harness.now - timedelta(minutes=10))] == ["silent"]
+    assert [row.state for row in table.read(harness.now - timedelta(minutes=10))] == ["silent"]
 
 
 def test_leaving_worker_is_listed_as_gone_and_later_deleted(harness: SchedulerHarness, table: Table) -> None:
     worker, first = make_job_worker("a"), harness.now
     table.write(worker.heartbeat())
-    assert [(one.state, one.free) for one in table.write(worker.heartbeat(state="leaving"))] == [("gone", 0)]
+    assert [(item.state, item.free) for item in table.write(worker.heartbeat(state="leaving"))] == [("gone", 0)]
     harness.now += WORKER_RETENTION + SECOND
-    assert [one.name for one in table.write(make_job_worker("b").heartbeat())] == ["b"]
+    assert [item.name for item in table.write(make_job_worker("b").heartbeat())] == ["b"]
     assert table.read(first) == []
 
 
@@ -101,7 +101,7 @@ def test_number_of_rows_is_bounded(harness: SchedulerHarness, table: Table) -> N
         harness.now += REFRESH_INTERVAL
         worker = make_job_worker(name)
         found = table.write(worker.heartbeat(), worker.heartbeat(state="leaving"))
-    assert [one.name for one in found] == ["d", "e"]
+    assert [item.name for item in found] == ["d", "e"]
 
 
 def test_previous_writer_is_fenced(harness: SchedulerHarness, table: Table) -> None:

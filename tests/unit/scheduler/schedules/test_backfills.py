@@ -38,7 +38,9 @@ def test_backfill_creates_exactly_one_run_per_time_in_range(
         assert schedules_harness.transact(lambda tx: tx.occurrences.compact(schedules_harness.now, 100)) == 3
     second = schedules_harness.backfill("2025-01-01", "2025-01-03")
     schedules_harness.advance_to("2025-03-19T00:00Z")
-    assert [one.reason for one in schedules_harness.list_occurrences() if one.origin == second.id] == ["exists"] * 3
+    assert [
+        occurrence.reason for occurrence in schedules_harness.list_occurrences() if occurrence.origin == second.id
+    ] == ["exists"] * 3
     assert (schedules_harness.format_history("%m-%d")[-1], len(schedules_harness.list_runs())) == ("03-19 started", 4)
     schedules_harness.backfill("2025-01-01", "2025-01-03T00:00Z", force=True, parallel=5)
     schedules_harness.finish_calls()
@@ -50,19 +52,19 @@ def test_failed_only_backfill_repeats_each_failure_once() -> None:
     events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@daily")
     events_harness.backfill("2026-01-01", "2026-01-04", parallel=4)
     events_harness.advance_and_settle()
-    succeeded, failed, cancelled, _ = (one.run for one in events_harness.list_occurrences())
+    succeeded, failed, cancelled, _ = (occurrence.run for occurrence in events_harness.list_occurrences())
     events_harness.finish_attempts(succeeded)
     events_harness.send_command(cancelled, "cancel")
     for run in (failed, cancelled):
         events_harness.finish_attempts(run, cause="exit")
     events_harness.advance_and_settle()
-    assert [one.day for one in events_harness.backfill(*days, failed=True, dry_run=True).times] == [2, 3]
+    assert [instant.day for instant in events_harness.backfill(*days, failed=True, dry_run=True).times] == [2, 3]
     both = [events_harness.backfill(*days, failed=True, parallel=5) for _ in range(2)]
     events_harness.advance_and_settle()
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
-    assert [one.logical_time.day for one in events_harness.list_occurrences()] == [1, 2, 2, 3, 3, 4]
-    assert {(one.state, one.existing) for one in map(events_harness.get_backfill, both)} == {
+    assert [occurrence.logical_time.day for occurrence in events_harness.list_occurrences()] == [1, 2, 2, 3, 3, 4]
+    assert {(item.state, item.existing) for item in map(events_harness.get_backfill, both)} == {
         ("finished", 3),
         ("finished", 5),
     }
@@ -142,12 +144,12 @@ def test_backfill_skips_time_whose_older_run_is_retried() -> None:
         events_harness.finish_attempts(cause="exit")
         events_harness.advance_and_settle()
     assert events_harness.backfill(*day, failed=True, dry_run=True).times
-    events_harness.send_command(min(events_harness.list_occurrences(), key=lambda one: one.at).run, "rerun")
+    events_harness.send_command(min(events_harness.list_occurrences(), key=lambda item: item.at).run, "rerun")
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
     events_harness.finish_attempts()
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
     events_harness.advance_and_settle()
-    for run in (one.run for one in events_harness.list_occurrences() if one.run):
+    for run in (occurrence.run for occurrence in events_harness.list_occurrences() if occurrence.run):
         events_harness.archive(run)
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
 

@@ -103,7 +103,9 @@ def test_runs_longer_than_schedule_interval_keep_their_logical_times(overlap: st
             schedules_harness.advance(seconds=1)
         schedules_harness.settle()
     assert [
-        f"{one.logical_time:%M} {one.at:%M:%S}" for one in schedules_harness.list_occurrences() if one.run
+        f"{occurrence.logical_time:%M} {occurrence.at:%M:%S}"
+        for occurrence in schedules_harness.list_occurrences()
+        if occurrence.run
     ] == started
     first, second, *others = schedules_harness.list_occurrences()
     assert len(others) == 4
@@ -189,7 +191,9 @@ def test_redeploy_keeps_cursor_for_new_tasks_and_resets_it_for_new_times(schedul
     schedules_harness.advance_to("14:30")
     assert schedules_harness.format_history() == ["12:00 started", "13:00 changed", "14:30 started"]
     assert [
-        (one.version, *schedules_harness.get_states(one.run)) for one in schedules_harness.list_occurrences() if one.run
+        (occurrence.version, *schedules_harness.get_states(occurrence.run))
+        for occurrence in schedules_harness.list_occurrences()
+        if occurrence.run
     ] == [(2, "b"), (3, "a")]
 
 
@@ -277,7 +281,7 @@ def test_corrupt_schedule_does_not_block_others_and_redeploy_repairs_it(schedule
     assert schedules_harness.format_history() == ["12:00 started"]
     assert schedules_harness.deploy(HOURLY, workflow="bad").version == 2
     schedules_harness.advance_to("13:00")
-    assert [one.state for one in schedules_harness.list_occurrences("default/bad")] == ["started"]
+    assert [occurrence.state for occurrence in schedules_harness.list_occurrences("default/bad")] == ["started"]
 
 
 def apply_random_event(schedules_harness: SchedulesHarness, rng: Random, engines: list[SchedulerEngine]) -> None:
@@ -334,7 +338,7 @@ def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, mon
             "allow": 15,
             2: 2,
         }.get(overlap, 1)
-        assert sum(one.state == "waiting" for one in schedules_harness.list_occurrences()) <= rules.get(
+        assert sum(occurrence.state == "waiting" for occurrence in schedules_harness.list_occurrences()) <= rules.get(
             "max_waiting", 15
         )
     schedules_harness.resume()
@@ -345,12 +349,12 @@ def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, mon
         if schedules_harness.list_active_runs():
             schedules_harness.finish_calls()
     found = schedules_harness.list_occurrences()
-    assert [one.logical_time.minute for one in found if not one.origin] == [*range(15)]
+    assert [item.logical_time.minute for item in found if not item.origin] == [*range(15)]
     assert not schedules_harness.list_active_runs()
-    assert "max_waiting" not in rules or all(one.run or one.reason == "exists" for one in found)
-    assert all(one.state != "waiting" for one in found)
-    assert sorted(one.run for one in found if one.run) == sorted(schedules_harness.list_runs())
-    assert {*Counter(one.logical_time for one in found if one.run).values()} <= {1}
+    assert "max_waiting" not in rules or all(item.run or item.reason == "exists" for item in found)
+    assert all(item.state != "waiting" for item in found)
+    assert sorted(item.run for item in found if item.run) == sorted(schedules_harness.list_runs())
+    assert {*Counter(item.logical_time for item in found if item.run).values()} <= {1}
     schedules_harness.check_invariants()
 
 

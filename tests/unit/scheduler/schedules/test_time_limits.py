@@ -45,7 +45,8 @@ def test_run_waiting_for_not_before_does_not_hold_concurrency_key() -> None:
     harness, workflow = SchedulerHarness(), {"workflow": "w", "concurrency": {"key": "k"}, "tasks": {"a": call()}}
     runs = [RunSubmission(key="then", not_before=START + HOUR), RunSubmission(key="now")]
     then, now = (
-        one.run for one in harness.submit_and_get_reply(SubmitMessage(owner="me", workflow=workflow, runs=runs)).results
+        result.run
+        for result in harness.submit_and_get_reply(SubmitMessage(owner="me", workflow=workflow, runs=runs)).results
     )
     for hours in (0, 2):
         advance_with_heartbeats(harness, hours=hours)

@@ -191,10 +191,10 @@ def test_demand_change_is_published_immediately_when_slots_are_scarce(harness: S
     harness.hints.clear()
     harness.advance(milliseconds=250)
     harness.submit({"a": call()})
-    assert [one.task_queues[TASK_QUEUE].total for one in list_published_demands(harness)] == [1]
+    assert [demand.task_queues[TASK_QUEUE].total for demand in list_published_demands(harness)] == [1]
     harness.now += DEMAND_TTL / 10
     harness.deliver(harness.workers["call-a"].report(harness.last_dispatch()))
-    assert [one.task_queues for one in list_published_demands(harness)][1:] == [{}]
+    assert [demand.task_queues for demand in list_published_demands(harness)][1:] == [{}]
 
 
 def test_demand_change_is_not_published_immediately_when_slots_are_free(harness: SchedulerHarness) -> None:
@@ -214,7 +214,7 @@ def test_empty_demand_is_published_once(harness: SchedulerHarness) -> None:
     harness.deliver(harness.workers["call-a"].report(harness.last_dispatch()))
     for _ in range(5):
         harness.advance(seconds=1)
-    assert [bool(one.task_queues) for one in list_published_demands(harness)][-2:] == [True, False]
+    assert [bool(demand.task_queues) for demand in list_published_demands(harness)][-2:] == [True, False]
 
 
 # ── Publishing demand as the only scheduler ───────────────────────────────────────────────────────────────────────
@@ -234,8 +234,8 @@ def test_single_scheduler_publishes_changes_once_per_second(alone: SchedulerHarn
     assert list_published_demands(alone) == []
     alone.advance(milliseconds=200)
     assert [
-        (one.task_queues[TASK_QUEUE].in_flight, one.task_queues[TASK_QUEUE].queued)
-        for one in list_published_demands(alone)
+        (demand.task_queues[TASK_QUEUE].in_flight, demand.task_queues[TASK_QUEUE].queued)
+        for demand in list_published_demands(alone)
     ] == [(2, 3)]
 
 

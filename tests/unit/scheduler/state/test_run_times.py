@@ -40,8 +40,8 @@ def test_noise_does_not_change_estimate_and_is_not_saved(seconds: list[float]) -
     history.record("w", "t", 1)
     version = history.get_version("w")
     history.mark_saved(history.list_unsaved(10, NOW))
-    for one in seconds:
-        history.record("w", "t", one)
+    for value in seconds:
+        history.record("w", "t", value)
     assert history.get_expected_s("w", "t") == 1
     assert history.get_version("w") == version
     assert not history.has_unsaved
@@ -50,8 +50,8 @@ def test_noise_does_not_change_estimate_and_is_not_saved(seconds: list[float]) -
 @given(st.lists(st.floats(0, MIN_RUN_TIME_S), min_size=1))
 def test_very_short_run_times_are_rounded_up_to_minimum(seconds: list[float]) -> None:
     history = RunTimeHistory()
-    for one in seconds:
-        history.record("w", "t", one)
+    for value in seconds:
+        history.record("w", "t", value)
     assert history.get_expected_s("w", "t") == MIN_RUN_TIME_S
 
 

@@ -18,9 +18,9 @@ def test_worker_receives_all_stop_commands_when_many_jobs_are_cancelled(harness:
     out.get_replies("w", "b").stops += [StopCommand(run=RUN, n=n, attempt=1, reason="cancelled") for n in range(12_000)]
     out.finalize({})
     answers = [decode(message.kind, message.body, SchedulerReply) for message in out.best_effort]
-    assert [stop.n for one in answers for stop in one.stops] == list(range(12_000))
-    assert [extension.seq for one in answers for extension in one.extensions] == list(range(8))
-    assert {one.last_heartbeat_seq for one in answers} == {7}
+    assert [stop.n for answer in answers for stop in answer.stops] == list(range(12_000))
+    assert [extension.seq for answer in answers for extension in answer.extensions] == list(range(8))
+    assert {answer.last_heartbeat_seq for answer in answers} == {7}
 
 
 def test_demand_can_be_decoded_for_any_number_of_workers() -> None:

@@ -25,13 +25,13 @@ def test_every_shard_has_one_member_and_shares_differ_by_at_most_one(members: se
     assert {len(share) for share in shares} <= {shards // len(members), math.ceil(shards / len(members))}
 
 
-@given(members=NAMES, newcomer=st.from_regex(r"[A-Z]{1,8}", fullmatch=True), shards=SHARDS)
+@given(members=NAMES, new_member=st.from_regex(r"[A-Z]{1,8}", fullmatch=True), shards=SHARDS)
 def test_joining_or_leaving_member_moves_little_more_than_its_share(
-    members: set[str], newcomer: str, shards: int
+    members: set[str], new_member: str, shards: int
 ) -> None:
-    without, with_it = spread(members, shards), spread(members | {newcomer}, shards)
+    without, with_it = spread(members, shards), spread(members | {new_member}, shards)
     moved = sum(without[shard] != with_it[shard] for shard in range(shards))
-    own = Counter(with_it.values())[newcomer]
+    own = Counter(with_it.values())[new_member]
     assert own <= moved <= 2 * own + len(members) + 1
 
 

@@ -15,7 +15,7 @@ OPENING_EVENTS = [
     {"what": "submitted", "key": "k", "expected": ["succeeded"]},
     {"what": "accepted", "key": "k", "run": RUN},
 ]
-CLOSING_EVENTS = [{"what": "over", "name": "kill", "target": "gateway", "trial": 1}, {"what": "ended"}]
+CLOSING_EVENTS = [{"what": "fault_ended", "name": "kill", "target": "gateway", "trial": 1}, {"what": "ended"}]
 
 
 def stored(state: str = "succeeded", tasks: list[Any] | None = None) -> dict[str, Any]:
@@ -31,7 +31,7 @@ def stored(state: str = "succeeded", tasks: list[Any] | None = None) -> dict[str
 
 
 def start(kind: str = "job", task: str = "first", attempt: int = 1, what: str = "start") -> dict[str, Any]:
-    return {"what": what, "kind": kind, "run": RUN, "task": task, "attempt": attempt, "host": "meadow-1"}
+    return {"what": what, "kind": kind, "run": RUN, "task": task, "attempt": attempt, "host": "node-1"}
 
 
 def check_events(tmp_path: Path, *lines: dict[str, Any], begun: list[Any] = OPENING_EVENTS) -> CampaignReport:
@@ -52,7 +52,7 @@ def test_correct_run_has_no_violations(tmp_path: Path) -> None:
 
 
 def test_failure_rate_bound_follows_rule_of_three(tmp_path: Path) -> None:
-    many = {"what": "over", "name": "messages", "target": "all", "trial": 0, "trials": 999}
+    many = {"what": "fault_ended", "name": "messages", "target": "all", "trial": 0, "trials": 999}
     report = check_events(tmp_path, stored(), many)
     assert report.bound == 3 / 1000
 
@@ -77,11 +77,11 @@ def test_unanswered_submission_counts_as_unexpected(tmp_path: Path) -> None:
 
 def test_two_runs_for_one_key_count_as_duplicate(tmp_path: Path) -> None:
     other = {"what": "accepted", "key": "k", "run": "d1bbbbbbbbbbbbbb"}
-    assert count_violations(check_events(tmp_path, other, stored()))["doubled"] == 1
+    assert count_violations(check_events(tmp_path, other, stored()))["duplicated"] == 1
 
 
 def test_attempt_started_twice_counts_as_duplicate(tmp_path: Path) -> None:
-    assert count_violations(check_events(tmp_path, start(), start(), stored())) == {"doubled": 1}
+    assert count_violations(check_events(tmp_path, start(), start(), stored())) == {"duplicated": 1}
 
 
 def test_second_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
@@ -97,10 +97,10 @@ def test_overlapping_attempts_are_counted(tmp_path: Path) -> None:
 
 
 def test_job_that_survives_worker_restart_counts_as_recovered(tmp_path: Path) -> None:
-    again = {"what": "again", "target": "job-meadow-1", "host": "meadow-1"}
+    again = {"what": "restarted", "target": "job-node-1", "host": "node-1"}
     report = check_events(tmp_path, start(), again, start(what="end"), stored())
     assert (count_violations(report), report.recovered) == ({}, 1)
-    other_location = {**again, "host": "meadow-2"}
+    other_location = {**again, "host": "node-2"}
     assert check_events(tmp_path, start(), other_location, start(what="end"), stored()).recovered == 0
 
 
@@ -109,7 +109,7 @@ def test_job_that_survives_worker_restart_counts_as_recovered(tmp_path: Path) ->
     [
         (["succeeded"], {}),
         ([], {"lost": 1}),
-        (["succeeded", "cancelled"], {"doubled": 1}),
+        (["succeeded", "cancelled"], {"duplicated": 1}),
         (["failed"], {"unexpected": 1}),
     ],
 )
@@ -117,7 +117,9 @@ def test_final_states_can_come_from_events_instead_of_store(
     received: list[str], wrong: dict[str, int], tmp_path: Path
 ) -> None:
     begun = [{**OPENING_EVENTS[0], "witness": "events"}, *OPENING_EVENTS[1:]]
-    report = check_events(tmp_path, *({"what": "heard", "key": "k", "state": state} for state in received), begun=begun)
+    report = check_events(
+        tmp_path, *({"what": "notified", "key": "k", "state": state} for state in received), begun=begun
+    )
     assert count_violations(report) == wrong
     assert sum(report.final_states.values()) == (len(received) == 1)
 
@@ -127,7 +129,7 @@ def test_final_states_can_come_from_events_instead_of_store(
 )
 def test_state_received_by_client_must_match_store(state: str, wrong: dict[str, int], tmp_path: Path) -> None:
     begun = [{**OPENING_EVENTS[0], "witness": "events"}, *OPENING_EVENTS[1:]]
-    received = {"what": "heard", "key": "k", "state": "succeeded"}
+    received = {"what": "notified", "key": "k", "state": "succeeded"}
     report = check_events(tmp_path, received, stored(state), begun=begun)
     assert count_violations(report) == wrong
     assert report.final_states == {"succeeded": 1}
@@ -135,13 +137,13 @@ def test_state_received_by_client_must_match_store(state: str, wrong: dict[str, 
 
 def test_applied_stale_result_counts_as_duplicate(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 1]]
-    assert count_violations(check_events(tmp_path, start(), start(attempt=2), stored(tasks=tasks))) == {"doubled": 1}
+    assert count_violations(check_events(tmp_path, start(), start(attempt=2), stored(tasks=tasks))) == {"duplicated": 1}
 
 
 def test_at_most_once_call_started_twice_counts_as_duplicate(tmp_path: Path) -> None:
     tasks = [["fourfold", "call", "succeeded", 1, 12]]
     twice = [start("call", "fourfold", 0)] * 2
-    assert count_violations(check_events(tmp_path, *twice, stored(tasks=tasks))) == {"doubled": 1}
+    assert count_violations(check_events(tmp_path, *twice, stored(tasks=tasks))) == {"duplicated": 1}
 
 
 def test_direct_call_may_start_twice(tmp_path: Path) -> None:
@@ -178,18 +180,18 @@ def test_unfinished_task_of_finished_run_counts_as_stuck(tmp_path: Path) -> None
 
 
 def test_measurement_over_limit_or_missing_counts_as_late(tmp_path: Path) -> None:
-    slow = {"what": "figure", "name": "known, s", "value": 16.0, "limit": 15, "target": "meadow-1"}
+    slow = {"what": "metric", "name": "known, s", "value": 16.0, "limit": 15, "target": "node-1"}
     never = {**slow, "value": None}
     report = check_events(tmp_path, stored(), slow, never)
     assert count_violations(report) == {"late": 2}
-    assert report.to_dict()["figures"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
+    assert report.to_dict()["metrics"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
 
 
 def test_attempt_requeued_from_live_worker_counts_as_duplicate(tmp_path: Path) -> None:
     begun = [{**OPENING_EVENTS[0], "single": True}, *OPENING_EVENTS[1:]]
     tasks = [["first", "job", "succeeded", 2, 2]]
     assert count_violations(check_events(tmp_path, start(), start(attempt=2), stored(tasks=tasks), begun=begun)) == {
-        "doubled": 1
+        "duplicated": 1
     }
 
 
@@ -201,7 +203,7 @@ def test_unclaimed_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
 
 def test_violation_recorded_by_campaign_is_counted(tmp_path: Path) -> None:
     assert count_violations(
-        check_events(tmp_path, stored(), {"what": "wrong", "text": "half a row", "kind": "stuck"})
+        check_events(tmp_path, stored(), {"what": "violation", "text": "half a row", "kind": "stuck"})
     ) == {"stuck": 1}
 
 

@@ -17,10 +17,10 @@ SCRIPT = """
 import sys, time
 from pathlib import Path
 from tests.support.servers.process import ManagedProcess
-folder = Path(sys.argv[1])
+directory = Path(sys.argv[1])
 for number in range(2):
     command = ["sh", "-c", "setsid sleep 60 & sleep 60 & echo $! >> pids; wait"]
-    ManagedProcess.start("server", command, log=folder / "log", cwd=folder)
+    ManagedProcess.start("server", command, log=directory / "log", cwd=directory)
 print(flush=True)
 time.sleep(60)
 """

@@ -116,19 +116,19 @@ def grows(): grows.kept = b"x" * 300_000_000
 def here(): return os.getpid()
 
 @worker.function
-def goes_on():
+def keep_running():
     before = warrener.last_progress()
     warrener.progress(0.5, "half")
     warrener.progress(0.75, "more")
     return before
 
 @worker.function(isolate=False)
-def goes_on_here(): return goes_on()
+def keep_running_here(): return keep_running()
 
 @worker.function(isolate=False)
-async def goes_on_waiting():
+async def keep_running_async():
     await asyncio.sleep(0)
-    return goes_on()
+    return keep_running()
 
 worker.run()
 """
@@ -208,7 +208,7 @@ async def test_closed_stdout_and_pending_alarm_do_not_affect_next_call(call: Cal
     assert "".join(text for stream, text in call.printed if stream == "stdout") == "the last\nout\n"
 
 
-@pytest.mark.parametrize("function", ["goes_on", "goes_on_here", "goes_on_waiting"])
+@pytest.mark.parametrize("function", ["keep_running", "keep_running_here", "keep_running_async"])
 async def test_function_reports_progress_and_reads_progress_of_last_attempt(call: Caller, function: str) -> None:
     assert await call(function) is None
     assert call.last.progress is not None

@@ -81,12 +81,12 @@ async def test_each_call_captures_only_its_own_output(capsys: pytest.CaptureFixt
     executor = CallExecutor(worker, threads)
     with capture_output(), capture_output():
         print("between")
-        reported = await asyncio.gather(
+        outputs = await asyncio.gather(
             *(call(executor, function, text=f"{function}{n}") for function in ("plain", "waits") for n in range(4))
         )
     print("after")
     for name, stored in zip(
-        [f"{function}{n}" for function in ("plain", "waits") for n in range(4)], reported, strict=True
+        [f"{function}{n}" for function in ("plain", "waits") for n in range(4)], outputs, strict=True
     ):
         assert stored["stderr"] == f"{name.upper()}\nWARNING mine: heard {name}\n"
         lines = [name] if name.startswith("plain") else [name, f"later {name}", f"thread {name}"]
@@ -115,7 +115,7 @@ async def test_streams_support_context_manager_and_binary_writes() -> None:
 
 
 async def test_output_is_delivered_before_completion_when_calls_finish_together() -> None:
-    reported: list[str] = []
+    outputs: list[str] = []
     loops, over = EventLoopPool(lambda _: None), threading.Event()
 
     async def do(what: Any) -> None:
@@ -130,13 +130,13 @@ async def test_output_is_delivered_before_completion_when_calls_finish_together(
                 "0" * 32,
                 InstanceId("b"),
                 None,
-                lambda _, text: reported.append(text),
+                lambda _, text: outputs.append(text),
             )
-            loops.submit(one, partial(do, what), lambda *_, name=name: reported.append(name))
+            loops.submit(one, partial(do, what), lambda *_, name=name: outputs.append(name))
         assert over.wait(60)  # Block this event loop until calls a and b have finished.
-        await wait_until(lambda: len(reported) == 4)
+        await wait_until(lambda: len(outputs) == 4)
     loops.close()
-    assert reported.index("words of b") < reported.index("b")
+    assert outputs.index("words of b") < outputs.index("b")
 
 
 async def test_worker_can_log_while_call_holds_handler_lock() -> None:

@@ -23,22 +23,22 @@ class ChangeCounter:
         self.times += 1
 
 
-def make_limiter(slots: SlotPool, spool: ReportSpool, reported: ChangeCounter, memory_free: float = 0.5) -> SlotLimiter:
+def make_limiter(slots: SlotPool, spool: ReportSpool, changes: ChangeCounter, memory_free: float = 0.5) -> SlotLimiter:
     return SlotLimiter(
         slots, spool, SystemClock(), thresholds=lambda: LoadThresholds(3, 8, 0.08, 0.03),
-        sample_host=lambda: HostSample(0, 2, memory_free), on_change=reported,
+        sample_host=lambda: HostSample(0, 2, memory_free), on_change=changes,
     )  # fmt: skip
 
 
 async def test_limit_reduces_slots_and_clearing_it_restores_them() -> None:
-    slots, reported = SlotPool(4), ChangeCounter()
-    one = make_limiter(slots, MemorySpool(), reported)
+    slots, changes = SlotPool(4), ChangeCounter()
+    one = make_limiter(slots, MemorySpool(), changes)
     await one.apply_limit(SlotLimit(slots=1, reason="a probe"))
-    assert (slots.available, one.limit, reported.times) == (1, 1, 1)
+    assert (slots.available, one.limit, changes.times) == (1, 1, 1)
     await one.apply_limit(SlotLimit(slots=1, reason="said again"))
-    assert reported.times == 1
+    assert changes.times == 1
     await one.apply_limit(SlotLimit())
-    assert (slots.available, one.limit, reported.times) == (4, None, 2)
+    assert (slots.available, one.limit, changes.times) == (4, None, 2)
 
 
 async def test_limit_survives_worker_restart(tmp_path: Path) -> None:
@@ -64,9 +64,9 @@ async def test_unreadable_limit_file_is_ignored(tmp_path: Path) -> None:
 
 
 async def test_stricter_of_load_throttle_and_limit_applies(tmp_path: Path) -> None:
-    slots, reported = SlotPool(4), ChangeCounter()
-    one = make_limiter(slots, DirectorySpool(tmp_path), reported, memory_free=0.01)
+    slots, changes = SlotPool(4), ChangeCounter()
+    one = make_limiter(slots, DirectorySpool(tmp_path), changes, memory_free=0.01)
     one.sample_load()
-    assert (slots.available, one.withheld_by_load, reported.times) == (0, 4, 1)
+    assert (slots.available, one.withheld_by_load, changes.times) == (0, 4, 1)
     await one.apply_limit(SlotLimit(slots=3))
     assert slots.available == 0

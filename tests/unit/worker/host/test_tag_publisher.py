@@ -27,14 +27,14 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.worker.host.tag_publisher.PUBLISH_INTERVAL_S", 0.005)
 
 
-def pool(**reported: str) -> FakeMembership:
-    return FakeMembership([Member("hare", MemberStatus.ALIVE, tags=reported)], local_name="hare")
+def pool(**member_tags: str) -> FakeMembership:
+    return FakeMembership([Member("hare", MemberStatus.ALIVE, tags=member_tags)], local_name="hare")
 
 
 async def publish_until(gossip: FakeMembership, condition: Callable[[dict[str, str]], object], **more: object) -> None:
     tag_publisher = asyncio.create_task(TagPublisher(gossip, NAME, lambda: TAG, **more).run())
     try:
-        await wait_until(gossip.get_local_tags, lambda reported: condition(dict(reported)))
+        await wait_until(gossip.get_local_tags, lambda member_tags: condition(dict(member_tags)))
     finally:
         tag_publisher.cancel()
         with suppress(asyncio.CancelledError):
@@ -44,7 +44,9 @@ async def publish_until(gossip: FakeMembership, condition: Callable[[dict[str, s
 async def test_tag_is_published_while_running_and_removed_on_stop() -> None:
     gossip, names = pool(), []
     await publish_until(
-        gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG), on_member_name=names.append
+        gossip,
+        lambda member_tags: member_tags.get("w:job-a") == tags.format_worker_tag(TAG),
+        on_member_name=names.append,
     )
     assert dict(await gossip.get_local_tags()) == {}
     assert "hare" in names
@@ -53,12 +55,12 @@ async def test_tag_is_published_while_running_and_removed_on_stop() -> None:
 async def test_tag_lost_by_agent_is_published_again() -> None:
     gossip, lost = pool(), []
 
-    def lose(reported: dict[str, str]) -> bool:
-        if not lost and "w:job-a" in reported:
+    def lose(member_tags: dict[str, str]) -> bool:
+        if not lost and "w:job-a" in member_tags:
             lost.append(True)
             gossip._members["hare"] = Member("hare", MemberStatus.ALIVE)
             return False
-        return bool(lost) and "w:job-a" in reported
+        return bool(lost) and "w:job-a" in member_tags
 
     await publish_until(gossip, lose)
 
@@ -66,7 +68,9 @@ async def test_tag_lost_by_agent_is_published_again() -> None:
 async def test_short_tag_is_used_if_full_tag_does_not_fit() -> None:
     gossip = pool(other="x" * 470)
     with capture_logs() as logs:
-        await publish_until(gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG, short=True))
+        await publish_until(
+            gossip, lambda member_tags: member_tags.get("w:job-a") == tags.format_worker_tag(TAG, short=True)
+        )
     assert "short gossip tag" in str(logs)
 
 

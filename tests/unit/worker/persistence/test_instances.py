@@ -18,9 +18,9 @@ from warrener.worker.persistence.spool import DirectorySpool, ReportSpool
 REF = AttemptRef(RunId("0" * 16), 0, 1)
 
 
-@pytest.fixture(params=["folder", "memory"])
+@pytest.fixture(params=["directory", "memory"])
 def spool(request: pytest.FixtureRequest, tmp_path: Path) -> ReportSpool:
-    return DirectorySpool(tmp_path / "spool") if request.param == "folder" else MemorySpool()
+    return DirectorySpool(tmp_path / "spool") if request.param == "directory" else MemorySpool()
 
 
 async def start_instance(spool: ReportSpool, instance_id: str) -> InstanceHistory:

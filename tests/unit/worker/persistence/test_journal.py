@@ -47,11 +47,11 @@ def test_unfinished_attempts_are_listed_as_interrupted() -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
     journal = open_over(memory)
     attempts = [work(n, f"task {n}") for n in range(3)]
-    for one in attempts:
-        journal.add(one)
+    for attempt in attempts:
+        journal.add(attempt)
     journal.remove(attempts[1])
     left = open_over(memory).interrupted
-    assert sorted((one.instance.n, one.task_name, one.instance.instance_id) for one in left) == [
+    assert sorted((item.instance.n, item.task_name, item.instance.instance_id) for item in left) == [
         (0, "task 0", "b1"),
         (2, "task 2", "b1"),
     ]
@@ -63,7 +63,7 @@ def test_interrupted_attempts_survive_restarts_until_cleared() -> None:
     second = open_over(memory)
     second.add(work(1))
     third = open_over(memory)
-    assert {one.instance.n for one in third.interrupted} == {0, 1}
+    assert {attempt.instance.n for attempt in third.interrupted} == {0, 1}
     third.clear_interrupted()
     assert open_over(memory).interrupted == []
 
@@ -91,11 +91,11 @@ def test_attempts_beyond_journal_capacity_are_not_recorded() -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
     journal = open_over(memory)
     attempts = [work(n) for n in range(MAX_JOURNAL_ENTRIES + 10)]
-    for one in attempts:
-        journal.add(one)
+    for attempt in attempts:
+        journal.add(attempt)
     assert len(open_over(memory).interrupted) == MAX_JOURNAL_ENTRIES
-    for one in attempts:
-        journal.remove(one)
+    for attempt in attempts:
+        journal.remove(attempt)
     assert open_over(memory).interrupted == []
 
 
@@ -129,7 +129,7 @@ journal.add(work(7, "the culprit"))
 {end}
 """
     assert subprocess.run([sys.executable, "-c", script], check=False, env=dict(os.environ)).returncode in (3, -9)
-    assert [one.task_name for one in read_interrupted_attempts(tmp_path)] == ["the culprit"]
+    assert [attempt.task_name for attempt in read_interrupted_attempts(tmp_path)] == ["the culprit"]
 
 
 def test_corrupt_journal_file_is_reused(tmp_path: Path) -> None:

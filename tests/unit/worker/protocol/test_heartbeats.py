@@ -43,7 +43,7 @@ def test_full_heartbeat_stays_within_size_limit(progress: ProgressReport | None)
         run="0" * 16, n=MAX_INT32, attempt=MAX_INT32, token=TOKEN, instance_id=PREVIOUS_INSTANCE, progress=progress
     )
     some = next(heartbeats._split_into_batches([held] * 10_000))
-    beat = Heartbeat(
+    heartbeat = Heartbeat(
         worker="w",
         instance_id=PREVIOUS_INSTANCE,
         seq=1,
@@ -55,7 +55,7 @@ def test_full_heartbeat_stays_within_size_limit(progress: ProgressReport | None)
         attempts=some,
     )
     # The remaining space is for host attributes and ended instances.
-    assert len(encode(beat)) < Heartbeat.MAX_BYTES - 100_000
+    assert len(encode(heartbeat)) < Heartbeat.MAX_BYTES - 100_000
 
 
 def make_recovering_executor(owner: FakeScheduler, number: int) -> ScriptedExecutor:
@@ -82,10 +82,14 @@ def test_ended_instance_is_reported_only_with_all_its_recovered_attempts(
             EndedInstance(run=owner.run, n=0, attempt=1, instance_id=PREVIOUS_INSTANCE, token=TOKEN)
         )
         async with WorkerHarness(owner, make_recovering_executor(owner, number), SITE, spool=spool):
-            beats = [await owner.next_heartbeat() for _ in range(20)]
-        assert {len(beat.attempts) for beat in beats if beat.ended_instances} == ({number} if is_reported else set())
-        assert {beat.attempt_count for beat in beats} == {number}
-        assert {held.n for beat in beats for held in beat.attempts if held.progress} == set(range(number))
+            heartbeats = [await owner.next_heartbeat() for _ in range(20)]
+        assert {len(heartbeat.attempts) for heartbeat in heartbeats if heartbeat.ended_instances} == (
+            {number} if is_reported else set()
+        )
+        assert {heartbeat.attempt_count for heartbeat in heartbeats} == {number}
+        assert {held.n for heartbeat in heartbeats for held in heartbeat.attempts if held.progress} == set(
+            range(number)
+        )
 
     run_in_virtual_time(main)
 

@@ -75,9 +75,9 @@ def test_join_of_mutually_exclusive_branches_is_rejected() -> None:
 
 
 def test_join_of_success_and_failure_branches_is_rejected() -> None:
-    tasks = {"a": CALL, "b": {**CALL, "needs": ["a"]}, "mend": {**CALL, "needs": [{"task": "a", "on": "failed"}]}}
-    assert "mutually exclusive branches of 'a'" in problems(**tasks, c={**CALL, "needs": ["b", "mend"]})
-    plan({**tasks, "c": {**CALL, "needs": ["b", "mend"], "join": "any"}})
+    tasks = {"a": CALL, "b": {**CALL, "needs": ["a"]}, "repair": {**CALL, "needs": [{"task": "a", "on": "failed"}]}}
+    assert "mutually exclusive branches of 'a'" in problems(**tasks, c={**CALL, "needs": ["b", "repair"]})
+    plan({**tasks, "c": {**CALL, "needs": ["b", "repair"], "join": "any"}})
 
 
 def test_condition_true_at_submission_is_resolved_immediately() -> None:

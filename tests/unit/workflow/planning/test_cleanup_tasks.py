@@ -47,11 +47,11 @@ def test_cleanup_task_waits_for_all_direct_dependents_of_its_task() -> None:
     ],
 )
 def test_invalid_cleanup_task_is_rejected(tasks: dict[str, Any], description: str) -> None:
-    with pytest.raises(InvalidWorkflowError) as reported:
+    with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse(
-            {"workflow": "w", "tasks": {"a": CALL, **{name: {**CALL, **one} for name, one in tasks.items()}}}
+            {"workflow": "w", "tasks": {"a": CALL, **{name: {**CALL, **task} for name, task in tasks.items()}}}
         )
-    assert description in str(reported.value)
+    assert description in str(caught.value)
 
 
 def test_too_many_cleanup_dependencies_are_rejected() -> None:

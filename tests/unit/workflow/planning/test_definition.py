@@ -378,7 +378,7 @@ CALL = {"call": {"function": "a.b"}}
             | {"mid": {**CALL, "needs": [f"t{i}" for i in range(n // 2)]}}
             | {f"v{i}": {**CALL, "needs": ["mid", *(f"v{j}" for j in range(max(0, i - 20), i))]} for i in range(n)}),
     ],
-    ids=["chain", "circle", "fan", "needs", "parameters", "fields", "missing", "maps", "cleanups"],
+    ids=["chain", "cycle", "fan", "needs", "parameters", "fields", "missing", "maps", "cleanups"],
 )  # fmt: skip
 def test_planning_time_is_linear_in_workflow_size(make):
     definitions = {size: make(size) for size in (300, 1_200)}
@@ -631,21 +631,21 @@ FIELD = st.sampled_from(
 TEXT = st.text(max_size=6) | st.sampled_from(
     ["{{ params.x }}", "{{ tasks.a.output }}", "{{", "5m", "a", "b.c", "file:x", "{% if %}", "3.11", "secret://x", "\0"]
 )
-WORKFLOWISH = st.recursive(
+WORKFLOW_LIKE = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | TEXT,
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(FIELD | TEXT, inner, max_size=5),
     max_leaves=25,
 )
 SECTION = st.fixed_dictionaries(
-    {}, optional=dict.fromkeys(["env", "stage", "job", "call", "needs", "retry"], WORKFLOWISH)
+    {}, optional=dict.fromkeys(["env", "stage", "job", "call", "needs", "retry"], WORKFLOW_LIKE)
 )
-NEARLY = st.fixed_dictionaries(
-    {"workflow": st.just("w"), "tasks": st.dictionaries(st.sampled_from("abc"), SECTION | WORKFLOWISH, max_size=3)},
-    optional={"params": st.dictionaries(st.sampled_from("xy"), WORKFLOWISH, max_size=2), "defaults": WORKFLOWISH},
+NEARLY_VALID = st.fixed_dictionaries(
+    {"workflow": st.just("w"), "tasks": st.dictionaries(st.sampled_from("abc"), SECTION | WORKFLOW_LIKE, max_size=3)},
+    optional={"params": st.dictionaries(st.sampled_from("xy"), WORKFLOW_LIKE, max_size=2), "defaults": WORKFLOW_LIKE},
 )
 
 
-@given(WORKFLOWISH | NEARLY | JSON)
+@given(WORKFLOW_LIKE | NEARLY_VALID | JSON)
 @example({"workflow": "w", "tasks": {"a": {"job": {"argv": [[[[[[[]]]]]]]}}}})
 @example({"workflow": "w", "tasks": {"a": {"retry": {"backoff": 10**400}, "job": {}}}})
 def test_arbitrary_json_raises_only_validation_error(definition):

@@ -60,9 +60,9 @@ def test_ordered_tasks_may_share_files() -> None:
 
 def test_mutually_exclusive_tasks_may_write_same_file() -> None:
     switch = {"switch": {"on": "params.p", "cases": {"x": "left"}, "default": "right"}}
-    ways = {way: writes("x", needs=[{"task": "fork", "case": way}]) for way in ("left", "right")}
-    assert not problems({"fork": switch, **ways})
-    assert problems({"fork": switch, **ways, "always": writes("x", needs=["fork"])})
+    branches = {branch: writes("x", needs=[{"task": "fork", "case": branch}]) for branch in ("left", "right")}
+    assert not problems({"fork": switch, **branches})
+    assert problems({"fork": switch, **branches, "always": writes("x", needs=["fork"])})
     assert not problems({"a": writes("x", when="params.p == 'x'"), "b": writes("x", when="params.p != 'x'")})
 
 

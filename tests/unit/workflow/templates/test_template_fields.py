@@ -108,11 +108,13 @@ def with_a_template(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
     if isinstance(value, str):
         yield path, value.replace("'a'", f"'{TEMPLATE}'") if "'a'" in value else value + TEMPLATE
     elif isinstance(value, list):
-        for n, one in enumerate(value):
-            yield from ((at, [*value[:n], new, *value[n + 1 :]]) for at, new in with_a_template(one, f"{path}[{n}]"))
+        for n, element in enumerate(value):
+            yield from (
+                (at, [*value[:n], new, *value[n + 1 :]]) for at, new in with_a_template(element, f"{path}[{n}]")
+            )
     elif isinstance(value, dict):
-        for key, one in value.items():
-            yield from ((at, {**value, key: new}) for at, new in with_a_template(one, f"{path}.{key}"))
+        for key, element in value.items():
+            yield from ((at, {**value, key: new}) for at, new in with_a_template(element, f"{path}.{key}"))
         if value:
             yield f"{path} (a key)", {**value, f"a{TEMPLATE}": next(iter(value.values()))}
 
@@ -120,9 +122,9 @@ def with_a_template(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 def test_sample_workflow_covers_every_text_field() -> None:
     used = {*EVERYTHING, *(field for task in TASKS.values() for field in (*task, *task.get("job", ())))}
     fields = {
-        one.alias or name
+        field.alias or name
         for model in (WorkflowFieldsSpec, TaskFieldsSpec, JobSpec)
-        for name, one in model.model_fields.items()
+        for name, field in model.model_fields.items()
     }
     without_text = {
         "priority",
@@ -172,9 +174,9 @@ def items_of(events_harness: EventsHarness, for_each: Any, output: Any = None) -
     )
     events_harness.finish_attempts(output=output)
     return [
-        one.body["args"]["item"]
-        for one in sorted(events_harness.dispatches, key=lambda one: one.n)
-        if one.task_name != "first"
+        dispatch.body["args"]["item"]
+        for dispatch in sorted(events_harness.dispatches, key=lambda item: item.n)
+        if dispatch.task_name != "first"
     ]
 
 
