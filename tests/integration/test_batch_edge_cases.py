@@ -407,7 +407,7 @@ async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, make
         started = await start_job(target, job("true", timeout_s=3600))
         end = await wait_for_end(target, started)
         assert isinstance(end, JobFinished)
-        assert end.stop_reason == "refused"
+        assert end.stop_reason == "rejected"
         assert "it requests more time than allowed (PartitionTimeLimit)" in str(end.error)
         assert "lower its `timeout`" in str(end.error)
         await target.clean_up(started)
@@ -528,7 +528,7 @@ async def test_refused_attempt_stays_refused_after_worker_restart(slurm, make_ta
         result = await wait_for_end(first, started)
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
-    assert result.stop_reason == "refused"
+    assert result.stop_reason == "rejected"
     assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == result
 
 

@@ -195,8 +195,8 @@ class JobFinished:
 
     exit_code: int
     duration_s: float
-    stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "refused"] | None = None
-    """`refused` means that the target will never run the job as specified. `error` explains what to change."""
+    stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "rejected"] | None = None
+    """`rejected` means that the target will never run the job as specified. `error` explains what to change."""
     error: str | None = None
     """Why the command could not be started, for example because it does not exist or is not executable."""
     parts: Sequence[JobStepResult] = ()

@@ -73,7 +73,7 @@ def _check_target_failure(status: JobFinished | JobLost) -> None:
     """Raise `TaskFailedError` if the target has lost the job or will never run it."""
     if isinstance(status, JobLost) and status.is_target_fault:
         raise TaskFailedError(FailureCause.LOST, status.reason)
-    if isinstance(status, JobFinished) and status.stop_reason == "refused":
+    if isinstance(status, JobFinished) and status.stop_reason == "rejected":
         raise TaskFailedError(FailureCause.REJECTED, status.error or "the target will never run the job")
 
 

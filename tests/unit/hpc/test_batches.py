@@ -299,7 +299,7 @@ def test_batch_is_removed_even_if_disk_is_too_full_to_rename(tmp_path: Path) -> 
 
 VERDICTS = [
     JobLost("its node has failed", is_target_fault=True),
-    JobFinished(0, 0.0, "refused", "too long"),
+    JobFinished(0, 0.0, "rejected", "too long"),
     JobFinished(-9, 0.0, "timeout"),
     JobFinished(-9, 0.0, out_of_memory=True),
     JobFinished(-15, 0.0, error="cancelled there"),

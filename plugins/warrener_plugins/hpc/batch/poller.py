@@ -361,7 +361,7 @@ class BatchJobPoller:
         return await self._evaluate_missing(attempt, status_files, rows, members)
 
     async def _evaluate_pending(self, attempt: TrackedAttempt, row: BatchJobStatus) -> JobStatus:
-        """Return the status of a pending attempt. If it stays unschedulable for too long, it ends as refused."""
+        """Return the status of a pending attempt. If it stays unschedulable for too long, it is rejected."""
         reason = self._system.describe_pending(row)
         if row.phase != "unschedulable" or self._queue.error:
             attempt.unschedulable_since_s = None if row.phase != "unschedulable" else attempt.unschedulable_since_s
@@ -371,7 +371,7 @@ class BatchJobPoller:
         )
         if self._queue.polled_s - attempt.unschedulable_since_s < self._timeouts.unschedulable_s:
             return JobActive("waiting", reason)
-        return await asyncio.to_thread(_close_unstarted, attempt, JobFinished(0, 0.0, "refused", reason))
+        return await asyncio.to_thread(_close_unstarted, attempt, JobFinished(0, 0.0, "rejected", reason))
 
     def _get_job_statuses(
         self, status_files: AttemptStatusFiles, members: Collection[BatchMember]

@@ -146,8 +146,8 @@ def _read_verdict(directory: Path, report: JobFinished | None) -> JobFinished | 
     match fields:
         case ["lost", str(reason), bool(caused_by_target)]:
             return JobLost(reason, caused_by_target)
-        case ["ended", int(code), "timeout" | "refused" | None as stopped, str() | None as error, bool(oom)] if (
-            report is not None or code < 0 or stopped == "refused"  # Only the runner's report can establish a success.
+        case ["ended", int(code), "timeout" | "rejected" | None as stopped, str() | None as error, bool(oom)] if (
+            report is not None or code < 0 or stopped == "rejected"  # Only the runner's report can establish a success.
         ) and abs(code) <= disk.MAX_EXIT_CODE:
             return replace(report or JobFinished(code, 0.0), stop_reason=stopped, error=error, out_of_memory=oom)
         case _:

@@ -192,11 +192,11 @@ class BatchTarget:
                 self._queue.refresh_debounced()
 
     def _find_jobs_to_cancel(self, attempt: TrackedAttempt, now_s: float) -> Sequence[BatchJobStatus]:
-        stop_requested_s, is_refused = (
+        stop_requested_s, is_rejected = (
             attempt.stop_requested_s,
-            isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "refused",
+            isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "rejected",
         )
-        if stop_requested_s is None and not is_refused:
+        if stop_requested_s is None and not is_rejected:
             return ()
         rows = [
             row for member in self._starter.get_members(attempt.ref) for row in self._queue.get_member_statuses(member)
