@@ -117,11 +117,3 @@ def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) 
         RunState.RUNNING, choose_final_transition(failed=failed, cancelled=cancelled, outcome=outcome)
     )
     return InterimRunResult(state.value, failed, cancelled, aborted=outcome is not None)
-
-
-def parse_site_name(location: str | None) -> str:
-    """Return the site name from a run's location.
-
-    For example, the location `north~k7f2` identifies one directory of the site `north`.
-    """
-    return (location or "").partition("~")[0]

@@ -191,6 +191,7 @@ _RUN_CHANGES = (
     "failed",
     "cancelled",
     "site",
+    "site_directory",
     "finished_at",
     "paused_at",
     *_RUN_RULE_COLUMNS,

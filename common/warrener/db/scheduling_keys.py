@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Any
 from urllib.parse import quote, unquote
 
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -24,7 +25,7 @@ _FIELDS_BY_CODE = {
     "c": "task_class",
     "n": "need",
     "a": "requirements_digest",
-    "s": "run_site",
+    "s": "run_location",
     "r": "run",
     "o": "owner",
     "w": "workflow",
@@ -35,6 +36,7 @@ _FIELDS_BY_CODE = {
     "k": "retained_limits",
     "d": "has_deadline",
 }
+_DIRECTORY_SEPARATOR = "~"
 _ESCAPES = str.maketrans({character: quote(character) for character in "%;@"})
 _DEFAULTS = SchedulingKey._field_defaults
 
@@ -66,7 +68,7 @@ def decode_scheduling_key(text: str) -> SchedulingKey:
     planned = SchedulingKey(TaskQueue(task_queue), limits, site)
     try:
         encoded = {_FIELDS_BY_CODE[part[0]]: part[1:] for part in fields.split(";") if part}
-        key = planned._replace(**{name: _decode_value(value, _DEFAULTS[name]) for name, value in encoded.items()})
+        key = planned._replace(**{name: _decode_value(name, value) for name, value in encoded.items()})
     except (KeyError, TypeError, ValueError):
         key = planned
     return key if encode_scheduling_key(key) == text else planned._replace(corrupt_text=text)
@@ -75,12 +77,16 @@ def decode_scheduling_key(text: str) -> SchedulingKey:
 def _encode_value(value: object) -> str:
     if isinstance(value, ResourceVector):
         return ".".join(map(str, value))
+    if isinstance(value, SiteLocation):
+        value = _DIRECTORY_SEPARATOR.join(value).removesuffix(_DIRECTORY_SEPARATOR)
     # Escaping keeps the separators out of values, such as the `@` of an owner's email address.
     return "" if value is True else str(value).translate(_ESCAPES)
 
 
-def _decode_value(text: str, default: object) -> Any:
-    match default:
+def _decode_value(name: str, text: str) -> Any:
+    if name == "run_location":
+        return SiteLocation(*unquote(text).split(_DIRECTORY_SEPARATOR))
+    match _DEFAULTS[name]:
         case ResourceVector():
             return ResourceVector(*map(int, text.split(".")))
         case bool():

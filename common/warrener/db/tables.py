@@ -271,6 +271,7 @@ runs = Table(
     Column("failed", Integer, nullable=False),
     Column("cancelled", Integer, nullable=False),
     Column("site", Text),
+    Column("site_directory", Text),
     Column("accepted_at", Timestamp, nullable=False),
     Column("finished_at", Timestamp),
     Column("restored_at", Timestamp),  # When the run was restored from the archive. Retention counts from then.

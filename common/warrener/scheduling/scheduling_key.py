@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
@@ -32,7 +33,8 @@ class SchedulingKey(NamedTuple):
     need: ResourceVector = ONE_SLOT
     requirements_digest: str = ""
     """A digest of the task's placement constraints."""
-    run_site: str = ""
+    run_location: SiteLocation | None = None
+    """The location to which the task's run is pinned, if the task uses the run's directory."""
     run: str = ""
     """The task's run, if its placement depends on where the run's other tasks are."""
     owner: str = ""

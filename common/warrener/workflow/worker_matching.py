@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from warrener.core.sites import SiteLocation
 from warrener.core.sizes import format_binary_size
 from warrener.core.validation import format_name, suggest_name
 from warrener.db.rows.runs import RunRow
@@ -75,23 +76,22 @@ def get_worker_attributes(worker: WorkerRow) -> dict[str, AttributeValue]:
 
 
 def build_candidate(
-    policy: TaskPolicy, need: ResourceVector, site: str | None, selectors: frozenset[str]
+    policy: TaskPolicy, need: ResourceVector, location: SiteLocation | None, selectors: frozenset[str]
 ) -> PlacementCandidate:
     """Return the placement constraints of a task that depend neither on time nor on other tasks."""
     prefer = tuple([(parse_requirement(rule.condition), rule.weight) for rule in policy.prefer])
     present = [f"{rule.by} is defined" for rule in (policy.spread,) if rule is not None and rule.max]
     present += [f"{rule.by} is defined" for rule in (policy.together,) if rule is not None and rule.required]
     return PlacementCandidate(
-        need, site, tuple(map(parse_requirement, (*policy.requires, *present))), prefer, selectors
+        need, location, tuple(map(parse_requirement, (*policy.requires, *present))), prefer, selectors
     )
 
 
 def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
     """Return the placement constraints of a planned task. Resources that depend on task results are not known yet."""
     selectors = build_dedication_selectors(task.policy.task_class, run.owner, run.project)
-    return build_candidate(
-        task.policy, get_required_resources(task.slots, task.spec), task.scheduling_key.site or None, selectors
-    )
+    location = SiteLocation(task.scheduling_key.site) if task.scheduling_key.site else None
+    return build_candidate(task.policy, get_required_resources(task.slots, task.spec), location, selectors)
 
 
 def build_dedication_selectors(task_class: str, owner: str, project: str) -> frozenset[str]:

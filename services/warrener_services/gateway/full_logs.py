@@ -9,7 +9,6 @@ from warrener.broker.base import Delivery
 from warrener.core.errors import BrokerUnavailableError, ConflictError, InvalidMessageError, NotFoundError
 from warrener.core.ids import AttemptRef, TaskRef, WorkerName, new_token
 from warrener.core.kinds import TaskKind
-from warrener.core.run_states import parse_site_name
 from warrener.db.base import Transaction
 from warrener.messages.base import decode
 from warrener.messages.reports import FullLogPage, FullLogRequest
@@ -56,7 +55,7 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
     number = attempt or max(task.attempt, 1)
     earlier = {item.attempt: item.worker for item in tx.tasks.list_attempts(TaskRef(task.run, task.n))}
     worker = task.worker if number == task.attempt else earlier.get(number)
-    return AttemptRef(task.run, task.n, number), worker, parse_site_name(row.site)
+    return AttemptRef(task.run, task.n, number), worker, row.site or ""
 
 
 def _choose_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerName | None:

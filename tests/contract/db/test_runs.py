@@ -12,6 +12,7 @@ import pytest
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
 from warrener.core.ids import RunKey, TaskRef, get_creation_key, new_run_id
+from warrener.core.sites import SiteLocation
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.rows.runs import DefinitionRow, RunFilter, build_annotations
@@ -129,13 +130,13 @@ async def test_list_accepted_limits_total_definition_size_and_omits_long_ones(st
 
 async def test_sites_are_returned_only_for_unfinished_runs(store: Store) -> None:
     here, done, none = (
-        make_run_row("a", site="north"),
+        make_run_row("a", site="north", site_directory="k7f2"),
         make_run_row("b", site="north", finished_at=NOW),
         make_run_row("c"),
     )
     other_shard = make_run_row("d", site="south", shard=2)
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[here, done, none, other_shard]))))
-    assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: "north"}
+    assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: SiteLocation("north", "k7f2")}
 
 
 async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.scheduling.placement.resources import ResourceVector
@@ -16,10 +17,18 @@ def test_ordinary_key_is_stored_as_its_task_queue() -> None:
     assert encode_scheduling_key(JOB) == "job"
 
 
-@pytest.mark.parametrize("name", [name for name in SchedulingKey._field_defaults if name != "corrupt_text"])
+@pytest.mark.parametrize(
+    "name", [name for name in SchedulingKey._field_defaults if name not in ("corrupt_text", "run_location")]
+)
 def test_every_field_survives_a_round_trip(name: str) -> None:
     value = {str: "x", int: 2, bool: True, ResourceVector: ResourceVector(4, 0, 0, 1)}[type(getattr(JOB, name))]
     key = JOB._replace(**{name: value})
+    assert decode_scheduling_key(encode_scheduling_key(key)) == key
+
+
+@pytest.mark.parametrize("location", [SiteLocation("north"), SiteLocation("north", "k7f2")])
+def test_run_location_survives_a_round_trip(location: SiteLocation) -> None:
+    key = JOB._replace(run_location=location)
     assert decode_scheduling_key(encode_scheduling_key(key)) == key
 
 
@@ -29,7 +38,7 @@ def test_separators_in_an_owner_do_not_change_other_fields(owner: str) -> None:
     assert decode_scheduling_key(encode_scheduling_key(key)) == key
 
 
-@pytest.mark.parametrize("text", ["job?px", "job?z1", "job?n1.2.3.4.5.6", "job?", "job?d;p9"])
+@pytest.mark.parametrize("text", ["job?px", "job?z1", "job?n1.2.3.4.5.6", "job?", "job?d;p9", "job?sa~b~c"])
 def test_corrupt_key_keeps_its_task_queue_and_its_stored_form(text: str) -> None:
     key = decode_scheduling_key(text)
     assert key.planned == JOB

@@ -11,7 +11,6 @@ from sqlalchemy import Connection, Row, bindparam, delete, false, func, insert, 
 from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.errors import FencedError
-from warrener.core.run_states import parse_site_name
 from warrener.db.rows.alerts import (
     AlertFilter,
     AlertRow,
@@ -258,7 +257,7 @@ class OverdueQueries:
         activity = {run: [moment for moment in moments if moment is not None] for run, *moments in found}
         return [
             UnfinishedRun(
-                run=row.id, workflow=row.workflow, owner=row.owner, site=parse_site_name(row.site), state=row.state,
+                run=row.id, workflow=row.workflow, owner=row.owner, site=row.site or "", state=row.state,
                 accepted_at=row.accepted_at, last_activity_at=max([row.accepted_at, *activity.get(row.id, ())]),
                 unfinished=row.unfinished, tasks=row.tasks,
             )

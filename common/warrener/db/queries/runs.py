@@ -43,6 +43,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 from warrener.core.ids import RunId, RunKey, TaskRef, get_creation_key
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
+from warrener.core.sites import SiteLocation
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, WaitType
 from warrener.db.batch_parameters import RowsParameter, build_text_parameter
 from warrener.db.queries.commands import has_pending_command
@@ -235,14 +236,14 @@ class RunQueries:
         # dict() of rows is untyped
         return {run: over for run, over in self._connection.execute(query, bound.bind((run_id,) for run_id in ids))}  # noqa: C416
 
-    def get_sites(self, shards: Collection[int]) -> dict[RunId, str]:
-        """Return the site of each unfinished run in these shards that is pinned to one."""
+    def get_sites(self, shards: Collection[int]) -> dict[RunId, SiteLocation]:
+        """Return the location of each unfinished run in these shards that is pinned to one."""
         rows = self._connection.execute(
-            select(runs.c.id, runs.c.site).where(
+            select(runs.c.id, runs.c.site, runs.c.site_directory).where(
                 runs.c.shard.in_(sorted(shards)), runs.c.finished_at.is_(None), runs.c.site.is_not(None)
             )
         )
-        return {RunId(run): site for run, site in rows}
+        return {RunId(run): SiteLocation(site, directory or "") for run, site, directory in rows}
 
     def get_child(self, ref: TaskRef) -> RunRow | None:
         """Return the latest child run that a task started."""

@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple
 
 from warrener.core.ids import DEFAULT_PROJECT, RunId, RunKey, TaskRef
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.sites import SiteLocation
 from warrener.db.rows.schedules import build_schedule_name
 
 
@@ -37,6 +38,7 @@ class RunRow:
     failed: int = 0
     cancelled: int = 0
     site: str | None = None
+    site_directory: str | None = None
     finished_at: datetime | None = None
     project: str = DEFAULT_PROJECT
     paused_at: datetime | None = None
@@ -100,6 +102,15 @@ class RunRow:
     def run_key(self) -> RunKey:
         """The run's idempotency key, qualified by its owner and project."""
         return RunKey(self.owner, self.key, self.project)
+
+    @property
+    def location(self) -> SiteLocation | None:
+        """The location to which the run is pinned, which is stored in `site` and `site_directory`."""
+        return None if self.site is None else SiteLocation(self.site, self.site_directory or "")
+
+    @location.setter
+    def location(self, location: SiteLocation | None) -> None:
+        self.site, self.site_directory = location or (None, None)
 
     @property
     def notify_events(self) -> list[str]:

@@ -105,12 +105,12 @@ class PlacementCostTable:
         return costs
 
     def _find_eligible(self, candidate: PlacementCandidate) -> frozenset[int]:
-        key = candidate.site, candidate.dedication_keys, candidate.need
+        key = candidate.location, candidate.dedication_keys, candidate.need
         if key not in self._eligible:
             self._eligible[key] = frozenset(
                 k
                 for k, node in enumerate(self._samples)
-                if candidate.site in (None, node.site)
+                if candidate.location in (None, node.location)
                 and (not node.dedicated or node.dedicated & candidate.dedication_keys)
                 and node.capacity.count_fitting(candidate.need)
             )
@@ -132,7 +132,7 @@ class PlacementCostTable:
         numbers: dict[object, int] = {}
         for n, node in enumerate(self.nodes):
             key = (
-                node.site,
+                node.location,
                 node.dedicated,
                 node.capacity,
                 node.speed,

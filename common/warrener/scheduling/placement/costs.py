@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from warrener.core.sites import SiteLocation
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 
 AttributeValue = bool | float | str | tuple[str, ...]
@@ -50,7 +51,7 @@ class PlacementCandidate(NamedTuple):
     """The properties of a ready task that affect its placement. Equal candidates are interchangeable."""
 
     need: ResourceVector = ONE_SLOT
-    site: str | None = None
+    location: SiteLocation | None = None
     requires: tuple[WorkerPredicate, ...] = ()
     prefer: tuple[tuple[WorkerPredicate, int], ...] = ()
     """The task's preferences, each with its weight in seconds."""
@@ -96,7 +97,7 @@ class PlacementNode:
     worker: str
     capacity: ResourceVector
     free: ResourceVector
-    site: str = ""
+    location: SiteLocation | None = None
     attributes: Mapping[str, AttributeValue] = field(default_factory=dict)
     delay_ms: int = 0
     """The cost that applies to any task on this node, because of load, recent failures and ignored dispatches."""
@@ -111,7 +112,7 @@ class PlacementNode:
 
 def explain_mismatch(candidate: PlacementCandidate, node: PlacementNode) -> str | None:
     """Return why a worker can never run a task, or None if it can. The text completes the phrase "12 workers …"."""
-    if candidate.site not in (None, node.site):
+    if candidate.location not in (None, node.location):
         return "at another site"
     if node.dedicated and node.dedicated.isdisjoint(candidate.dedication_keys):
         return "dedicated to others"

@@ -15,7 +15,7 @@ from functools import cache, cached_property
 from warrener.api.admin import FairShareView
 from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
-from warrener.core.run_states import parse_site_name
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
@@ -122,9 +122,12 @@ class PlacementExplainer:
         """
         policy, nodes = task.policy, self.list_nodes(task.task_queue)
         need = task.scheduling_key.need._replace(slots=task.slots)
-        site = task.site or (parse_site_name(run.site) if task.task_queue in SITE_BOUND_QUEUES else "")
+        site = task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else None)
         candidate = build_candidate(
-            policy, need, site or None, build_dedication_selectors(policy.task_class, run.owner, run.project)
+            policy,
+            need,
+            SiteLocation(site) if site else None,
+            build_dedication_selectors(policy.task_class, run.owner, run.project),
         )
         is_plain = need == ONE_SLOT and not (
             candidate.requires or candidate.prefer or any(node.dedicated for node in nodes)
@@ -147,7 +150,7 @@ class PlacementExplainer:
             return None
         up = [node for node in self.list_nodes(task_queue) if self.is_up(node)]
         slots = sum(node.capacity.slots for node in up)
-        open_slots = self.policy.count_usable_slots(task_queue, task_class, slots, len({node.site for node in up}))
+        open_slots = self.policy.count_usable_slots(task_queue, task_class, slots, len({node.location for node in up}))
         message = (
             f"strict reserves leave only {open_slots} of the {slots} slots of task queue {task_queue}, "
             f"and the task needs {task_slots}"

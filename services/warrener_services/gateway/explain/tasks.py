@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from warrener.api.admin import LimitView, WorkerView
 from warrener.api.tasks import TaskExplanationView
 from warrener.core.kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
-from warrener.core.run_states import RunState, parse_site_name
+from warrener.core.run_states import RunState
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
@@ -250,14 +250,14 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
             f"It is ready, but {_explain_no_worker(task, eligible)}: "
             f"{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
         )
-    if site := task.site or (parse_site_name(run.site) if task.task_queue in SITE_BOUND_QUEUES else ""):
+    if site := task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else ""):
         at_site = [worker for worker in alive if worker.site == site]
         if not at_site:
             return _explain_no_worker_at_site(task, run, upstream, workers, now)
         alive = at_site
     if _is_waiting_for_site(task, run, workers):
         return (
-            f"It is ready, but site {parse_site_name(run.site)}, which has its files, "
+            f"It is ready, but site {run.site}, which has its files, "
             f"is not responding{_format_start_deadline(task, now)}."
         )
     if crash_count > 1 and task.slots <= max(worker.free for worker in alive):
@@ -277,7 +277,7 @@ def _explain_no_worker_at_site(
     task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime
 ) -> str:
     """Explain a task whose task queue has workers, but none at the task's site."""
-    site, alive = task.site or parse_site_name(run.site), [item for item in workers if item.state == "up"]
+    site, alive = task.site or run.site, [item for item in workers if item.state == "up"]
     prefix = f"It is ready, but no worker for {_describe_queue(task)} is running at site {site}"
     if not task.site:
         return (
@@ -298,7 +298,7 @@ def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
     producers = [
         row.name for row in upstream if row.task_queue in SITE_BOUND_QUEUES and row.state is TaskState.SUCCEEDED
     ]
-    if not producers or any(row.site == parse_site_name(run.site) for row in upstream):
+    if not producers or any(row.site == run.site for row in upstream):
         return ""
     flags = " ".join(f"--from {name}" for name in producers[:MAX_LISTED_NAMES])
     return (
@@ -309,7 +309,7 @@ def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
 
 def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
     """Return whether the run's site has no live workers, and the task will fail if that does not change."""
-    policy, site = task.policy, parse_site_name(run.site)
+    policy, site = task.policy, run.site
     has_live_worker = any(
         item.site == site and item.kind in SITE_BOUND_KINDS and item.state == "up" for item in workers
     )
@@ -325,7 +325,7 @@ def _explain_site_unavailable(task: TaskRow, run: RunRow, workers: Sequence[Work
     """Explain what `on_site_lost: fail` will do if the site stays unavailable."""
     if not _is_waiting_for_site(task, run, workers):
         return ""
-    return f" The task will fail if site {parse_site_name(run.site)} stays unavailable for WARRENER_SITE_LOST_AFTER."
+    return f" The task will fail if site {run.site} stays unavailable for WARRENER_SITE_LOST_AFTER."
 
 
 def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:

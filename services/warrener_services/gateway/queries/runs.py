@@ -20,7 +20,7 @@ from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskD
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, parse_site_name
+from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.core.validation import suggest_name
 from warrener.db.base import Transaction
@@ -133,9 +133,7 @@ def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
 def build_run_view(run: RunRow, *, resume_pending: bool = False) -> RunView:
     """Build the summary view of a run that is used in lists."""
     fields = {name: getattr(run, name) for name in _RUN_FIELDS}
-    return RunView(
-        task_count=run.tasks, resume_pending=resume_pending, **{**fields, "site": parse_site_name(run.site) or None}
-    )
+    return RunView(task_count=run.tasks, resume_pending=resume_pending, **fields)
 
 
 def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None) -> RunDetailView:

@@ -7,6 +7,7 @@ from dataclasses import asdict
 from datetime import datetime
 
 from warrener.api.admin import SuspensionView, WorkerView
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.suspensions import SuspensionRow, Suspensions, list_worker_suspension_keys
@@ -72,7 +73,7 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
                     worker.name,
                     capacity=capacity,
                     free=capacity,
-                    site=worker.site,
+                    location=SiteLocation(worker.site),
                     attributes=get_worker_attributes(worker),
                     delay_ms=get_host_cost_ms(worker.load),
                     dedicated=frozenset(worker.dedicated),

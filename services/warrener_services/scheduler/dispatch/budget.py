@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 
-from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.credit import choose_next_scheduler, compute_credit, divide_strict_slots
 from warrener.scheduling.ordering import get_share_weight
@@ -36,13 +35,13 @@ class DispatchBudget:
         self._tick, self._task_queue, self._load, self._workers = tick, task_queue, load, workers
         self.reserves = state.scheduling.policy.reserves.get(task_queue, {})
         total_slots = state.count_queue_slots(task_queue, workers, tick.now)
-        self.sites = {worker.site for worker in workers}
+        self.locations = {worker.location for worker in workers}
         self._reserved_slots = {
-            name: entry.slots[task_queue] * len(self.sites) for name, entry in self.reserves.items()
+            name: entry.slots[task_queue] * len(self.locations) for name, entry in self.reserves.items()
         }
         held = {name: slots for name, slots in self._reserved_slots.items() if not self.reserves[name].lend}
         slots = max(1, total_slots - sum(held.values()))  # Reserves always leave at least one slot for other classes.
-        self._in_flight = load.in_flight - count_reserved_in_flight(state, task_queue, len(self.sites))
+        self._in_flight = load.in_flight - count_reserved_in_flight(state, task_queue, len(self.locations))
         self._available_slots = self._total_slots = total_slots
         self._may_start_exclusively = True
         if state.peers.others:
@@ -108,7 +107,7 @@ class DispatchBudget:
     def exceeds_open_slots(self, slots: int, task_class: str) -> bool:
         """Return whether a task is so large that it would need slots that are strictly reserved for other classes."""
         return slots > self._tick.state.scheduling.policy.count_usable_slots(
-            self._task_queue, task_class, self._total_slots, len(self.sites)
+            self._task_queue, task_class, self._total_slots, len(self.locations)
         )
 
     def spend(self, slots: int, task_class: str) -> None:
@@ -122,9 +121,9 @@ class DispatchBudget:
         """Yield a constraint that excludes the sites where a task would use slots reserved for other classes."""
         state, free_slots, total_slots = self._tick.state, Counter[str](), Counter[str]()
         peer_usage = state.peers.get_used_slots(self._tick.now)
-        for worker, site in self._reserve_workers:
-            total_slots[site] += worker.slots
-            free_slots[site] += (
+        for worker in self._reserve_workers:
+            total_slots[worker.site] += worker.slots
+            free_slots[worker.site] += (
                 worker.slots - state.attempts.used_slots.get(worker.name, 0) - peer_usage.get(worker.name, 0)
             )
         if full := {
@@ -133,23 +132,19 @@ class DispatchBudget:
             if free < min(slots + self._unused_reserves[site], total_slots[site])
         }:
             yield AffinityCost(
-                "worker", tuple((worker.name, None) for worker, site in self._reserve_workers if site in full)
+                "worker", tuple((worker.name, None) for worker in self._reserve_workers if worker.site in full)
             )
 
     @cached_property
-    def _reserve_workers(self) -> list[tuple[WorkerRecord, str]]:
-        """The workers that the classes with a reserve may use, each with its site name."""
+    def _reserve_workers(self) -> list[WorkerRecord]:
+        """The workers that the classes with a reserve may use."""
         dedications = {f"class={name}" for name in self.reserves}
-        return [
-            (entry, parse_site_name(entry.site))
-            for entry in self._workers
-            if not entry.dedicated or entry.dedicated & dedications
-        ]
+        return [entry for entry in self._workers if not entry.dedicated or entry.dedicated & dedications]
 
     @cached_property
     def _unused_reserves(self) -> dict[str, int]:
         """The number of reserved slots at each site that their classes are not using."""
-        sites: dict[str | None, str] = {worker.name: site for worker, site in self._reserve_workers}
+        sites: dict[str | None, str] = {worker.name: worker.site for worker in self._reserve_workers}
         held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
         used: Counter[tuple[str, str]] = Counter()
         for row in (

@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any
 
 from warrener.core.ids import TaskRef
+from warrener.core.sites import SiteLocation
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import get_worker_resources
@@ -35,10 +36,10 @@ _build_cached_candidate = lru_cache(maxsize=4096)(build_candidate)
 
 
 def build_base_candidate(
-    state: SchedulerState, row: TaskRow, need: ResourceVector, site: str | None
+    state: SchedulerState, row: TaskRow, need: ResourceVector, location: SiteLocation | None
 ) -> PlacementCandidate:
     """Return a candidate with the properties that all tasks in a ready queue share, plus this task's preferences."""
-    return _build_cached_candidate(row.policy, need, site, get_dedication_keys(state, row))
+    return _build_cached_candidate(row.policy, need, location, get_dedication_keys(state, row))
 
 
 def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
@@ -154,7 +155,7 @@ def build_empty_node(worker: WorkerRecord, slots: int) -> PlacementNode:
         worker.name,
         capacity,
         capacity,
-        worker.site,
+        worker.location,
         worker.attributes,
         0,
         worker.dedicated,

@@ -13,7 +13,6 @@ import structlog
 
 from warrener.core.field_types import MAX_DURATION_S, MAX_INT32
 from warrener.core.ids import is_valid_name
-from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import QueueDemand, SchedulerDemand
@@ -132,7 +131,7 @@ def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand)
     """Add the fields that schedulers use to enforce a task queue's reserves jointly."""
     state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
     reserved = count_reserved_in_flight(
-        state, task_queue, len({entry.site for entry in state.fleet.list_available(task_queue, tick.now)})
+        state, task_queue, len({entry.location for entry in state.fleet.list_available(task_queue, tick.now)})
     )
     is_idle = demand.in_flight <= reserved and has_strict_reserve(state, task_queue)
     slots = [
@@ -181,7 +180,8 @@ def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand,
     sites: Counter[str] = Counter()
     if task_queue in SITE_BOUND_QUEUES:
         for row in ready:
-            if is_valid_name(site := row.site or parse_site_name(state.runs.sites.get(row.run))):
+            location = state.runs.sites.get(row.run)
+            if is_valid_name(site := row.site or (location.site if location else "")):
                 sites[site] += row.slots
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(

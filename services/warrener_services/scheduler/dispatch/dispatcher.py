@@ -412,7 +412,7 @@ class _QueueDispatcher:
                 if failure.is_task_specific
                 else (
                     scheduling_key._replace(limits="", site="", owner="", project=""),
-                    candidate.site,
+                    candidate.location,
                     candidate.dedication_keys,
                 )
             )

@@ -10,7 +10,6 @@ from datetime import timedelta
 from functools import lru_cache, partial
 from itertools import islice
 
-from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
@@ -110,7 +109,7 @@ def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
         return 0
     if not (workers := state.fleet.list_available(task_queue, now)):
         return None
-    sites = len({worker.site for worker in workers})
+    sites = len({worker.location for worker in workers})
     slots = state.count_queue_slots(task_queue, workers, now)
     demands = state.peers.get_queue_demands(task_queue, now).values()
     used = (
@@ -180,9 +179,7 @@ def _alert_unmatched(tick: Tick) -> None:
             )
     before, state.queue_alerts.unmatched, budget = state.queue_alerts.unmatched, set(), MatchBudget()
     for subject, row in islice(first_tasks.items(), _MAX_MATCH_CHECKS):
-        workers = [
-            entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", parse_site_name(entry.site))
-        ]
+        workers = [entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", entry.site)]
         entry = build_base_candidate(state, row, row.scheduling_key.need, None)
         is_described = workers and all(worker.has_attributes for worker in workers)
         matches = budget.has_match(entry, _iter_empty_nodes(workers)) if is_described else None

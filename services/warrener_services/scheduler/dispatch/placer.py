@@ -86,7 +86,7 @@ class TaskPlacer:
         self._workers = workers
         self._budget = budget
         self._is_call_queue = get_queue_app(task_queue) is not None
-        self._by_site = bool(budget.reserves) and (len(budget.sites) > 1 or bool(self._dedicated))
+        self._by_site = bool(budget.reserves) and (len(budget.locations) > 1 or bool(self._dedicated))
         self._places_all = (
             self._by_site
             or (is_contended and not self._is_call_queue)
@@ -107,9 +107,9 @@ class TaskPlacer:
         ):
             return False
         if (
-            (row.site or scheduling_key.run_site)
-            and self._budget.sites != {site := get_required_location(self._tick, row)}
-            and site
+            (row.site or scheduling_key.run_location)
+            and self._budget.locations != {location := get_required_location(self._tick, row)}
+            and location
         ):
             return False
         if self._state.fleet.dedications and (get_dedication_keys(self._state, row) or self._only_dedicated_are_free()):
@@ -346,8 +346,10 @@ class TaskPlacer:
 
     @cached_property
     def _cached(self) -> dict[str, int]:
-        sites = {worker.site: worker.cached for worker in self._workers} if len(self._budget.sites) > 1 else {}
-        return {key: cost for cached in sites.values() for key, cost in cached.items()}
+        by_location = (
+            {worker.location: worker.cached for worker in self._workers} if len(self._budget.locations) > 1 else {}
+        )
+        return {key: cost for cached in by_location.values() for key, cost in cached.items()}
 
     @cached_property
     def _has_speeds(self) -> bool:

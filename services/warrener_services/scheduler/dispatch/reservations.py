@@ -33,7 +33,7 @@ from warrener_services.scheduler.tick.tick import Tick
 def _build_reservation_key(row: TaskRow, candidate: PlacementCandidate) -> tuple[int, Hashable]:
     """Return a task's priority and its requirement class. A task queue has one reservation per such pair."""
     return row.priority, (
-        candidate.site,
+        candidate.location,
         tuple(requirement.text for requirement in candidate.requires),
         candidate.dedication_keys,
         candidate.need.gpus > 0,

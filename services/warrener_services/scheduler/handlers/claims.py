@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import get_run_shard
-from warrener.core.run_states import parse_site_name
+from warrener.core.sites import SiteLocation
 from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, Transition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
@@ -68,7 +68,7 @@ def _may_have_changed(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> 
 
 
 def _serves_task(worker: WorkerRecord, row: TaskRow, message: ClaimBatch) -> bool:
-    return row.task_queue in worker.task_queues and message.site == parse_site_name(worker.site)
+    return row.task_queue in worker.task_queues and message.site == worker.site
 
 
 def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> None:
@@ -150,15 +150,13 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
     if row.worker is not None and (mismatch := explain_worker_mismatch(worker, row)) is not None:
         _schedule_requeue(tick, row)
         return f"{message.worker} no longer matches the task ({mismatch})"
-    site = get_required_location(tick, row)
-    if site not in (None, _get_worker_location(worker, message)):
+    required = get_required_location(tick, row)
+    location = worker.location if worker.instance_id == message.instance_id else SiteLocation(message.site)
+    if required is not None and required != location:
         _schedule_requeue(tick, row)
-        name = parse_site_name(site)
-        subject = "it" if row.site == name else "its run"
-        return (
-            f"{subject} is bound to "
-            f"{'another directory that is also called ' if name == message.site else ''}site {name}"
-        )
+        subject = "it" if row.site == required.site else "its run"
+        qualifier = "another directory that is also called " if required.site == message.site else ""
+        return f"{subject} is bound to {qualifier}site {required.site}"
     return None
 
 
@@ -168,12 +166,7 @@ def can_be_claimed(tick: Tick, row: TaskRow) -> bool:
     if worker is None:
         return True
     drained = tick.state.fleet.restrictions.find_drain(worker) is not None
-    return not drained and get_required_location(tick, row) in (None, worker.site)
-
-
-def _get_worker_location(worker: WorkerRecord, message: ClaimBatch) -> str:
-    """Return a worker's location: its site name, with a suffix if several directories use that name."""
-    return message.site if worker.instance_id != message.instance_id else worker.site
+    return not drained and get_required_location(tick, row) in (None, worker.location)
 
 
 def _schedule_requeue(tick: Tick, row: TaskRow) -> None:

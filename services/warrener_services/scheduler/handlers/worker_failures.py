@@ -36,7 +36,6 @@ from itertools import islice
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, TaskRef, WorkerName
 from warrener.core.kinds import TaskKind
-from warrener.core.run_states import parse_site_name
 from warrener.core.task_states import LEASED_STATES, TaskState, Transition
 from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.tasks import TaskRow
@@ -227,7 +226,7 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
     drained = {
         ("worker", name),
         ("host", host),
-        ("site", parse_site_name(site)),
+        ("site", site),
     } & tick.state.fleet.restrictions.suspensions.active.keys()
     if tick.state.fleet.get_left_at(name) is not None or drained:
         return

@@ -465,8 +465,8 @@ def _is_need_resolved(tick: Tick, need: TaskRow, condition: str | None) -> bool:
 def reopen_run(tick: Tick, run: RunRow) -> None:
     """Move a finished run back to the running state."""
     tick.runs.transition(run, RunTransition.REOPEN)
-    if run.site is not None:
-        tick.state.runs.sites[run.id] = run.site
+    if run.location is not None:
+        tick.state.runs.sites[run.id] = run.location
 
 
 def _reactivate_run(tick: Tick, run: RunRow) -> None:

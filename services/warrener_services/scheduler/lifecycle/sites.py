@@ -1,7 +1,6 @@
 """Pins runs to sites, decides where each task must run, and handles runs whose site is unavailable.
 
-A *location* is a site name, with a suffix if several directories use that name (see
-`state/workers/site_directories.py`). Decision record 040 explains the design.
+`state/workers/site_directories.py` describes stable and current locations. Decision record 040 explains the design.
 
 The first task that uses files pins its run to the site where it runs. If that task is lost with its host and no other
 task has succeeded there, the run needs nothing from the site. It is then unpinned, so that another site can take it.
@@ -13,14 +12,13 @@ scheduler cycles through its own runs at lost sites, a few per poll.
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from collections.abc import Collection, Iterable
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.kinds import SITE_BOUND_KINDS
-from warrener.core.run_states import parse_site_name
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, Transition
 from warrener.db.rows.commands import RunCommand
@@ -52,7 +50,7 @@ def poll_lost_sites(tick: Tick) -> None:
     monitor.next_check_at = tick.now + (timedelta(seconds=1) if monitor.runs_to_check else _IDLE_POLL_INTERVAL)
 
 
-def _check_next_runs(tick: Tick, lost: set[str]) -> None:
+def _check_next_runs(tick: Tick, lost: set[SiteLocation]) -> None:
     state, tasks = tick.state, 0
     for _ in range(min(RUNS_PER_POLL, len(state.fleet.site_monitor.runs_to_check))):
         if tick.is_full or tasks >= _TASKS_PER_POLL:
@@ -87,10 +85,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
     blocked = (row for row in ready if uses_run_directory(row) and row.ready_at is not None and row.ready_at <= cutoff)
     failing = [row for row in blocked if row.policy.on_site_lost == "fail"]
     for row in failing:
-        message = (
-            f"site {parse_site_name(run.site)}, which has the run's files, is unavailable; "
-            "start a worker there before retrying"
-        )
+        message = f"site {run.site}, which has the run's files, is unavailable; start a worker there before retrying"
         tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=message)
     if failing:
         tick.state.fleet.site_monitor.failing.add(run.id)
@@ -121,9 +116,9 @@ def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None
         uses_run_directory(row) and row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) for row in rows
     ):
         return
-    site = tick.state.fleet.site_directories.resolve_location(location)
+    location = tick.state.fleet.site_directories.resolve_location(location)
     if not any(
-        worker.site == site
+        worker.location == location
         for task_queue in SITE_BOUND_QUEUES
         for worker in tick.state.fleet.list_available(task_queue, tick.now)
     ):
@@ -135,39 +130,42 @@ def uses_run_directory(row: TaskRow) -> bool:
     return row.task_queue in SITE_BOUND_QUEUES or row.policy.allows_cross_site
 
 
-def get_required_location(tick: Tick, row: TaskRow) -> str | None:
-    """Return the location where a task must run, or None if it can run anywhere."""
+def get_required_location(tick: Tick, row: TaskRow) -> SiteLocation | None:
+    """Return the current location where a task must run, or None if it can run anywhere."""
+    own = SiteLocation(row.site) if row.site else None
     location = tick.state.runs.sites.get(row.run)
     if location is None:
-        return row.site or None
+        return own
     location = tick.state.fleet.site_directories.resolve_location(location)
-    if row.site == parse_site_name(location) or (not row.site and row.task_queue in SITE_BOUND_QUEUES):
+    if row.site == location.site or (not row.site and row.task_queue in SITE_BOUND_QUEUES):
         return location
-    return location if row.policy.allows_cross_site and _must_stay_at_site(tick, row, location) else row.site or None
+    return location if row.policy.allows_cross_site and _must_stay_at_site(tick, row, location) else own
 
 
-def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
+def _must_stay_at_site(tick: Tick, row: TaskRow, location: SiteLocation) -> bool:
     """Return whether a job that could run at another site must wait for its run's location instead.
 
     It must if its target has a worker at that location. It also must while no worker there is alive, because the
     lost-site check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
     """
     fleet, now = tick.state.fleet, tick.now
-    if not row.site and any(worker.site == location for worker in fleet.list_available(row.task_queue, now)):
+    if not row.site and any(worker.location == location for worker in fleet.list_available(row.task_queue, now)):
         return True
-    site_workers = (worker for worker in fleet if worker.site == location and worker.kind in SITE_BOUND_KINDS)
+    site_workers = (worker for worker in fleet if worker.location == location and worker.kind in SITE_BOUND_KINDS)
     return row.policy.on_site_lost != "wait" and not any(fleet.is_alive(worker.name, now) for worker in site_workers)
 
 
 def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
     """Return an error if a workflow revision has moved a task away from the site of its run's directory."""
-    site = parse_site_name(tick.state.runs.sites.get(row.run)) if row.site else ""
-    if site in ("", row.site) or row.policy.run_site != row.site:
+    location = tick.state.runs.sites.get(row.run) if row.site else None
+    if location is None or location.site == row.site or row.policy.run_site != row.site:
         return None
-    return f"its run's directory is at site {site}, and cannot move to site {row.site}; submit a new run instead"
+    return (
+        f"its run's directory is at site {location.site}, and cannot move to site {row.site}; submit a new run instead"
+    )
 
 
-def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
+def pin_run_to_site(tick: Tick, row: TaskRow, location: SiteLocation) -> None:
     """Pin a run to a location when the first task that uses the run's directory is claimed."""
     if (
         row.run in tick.state.runs.sites
@@ -176,34 +174,30 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
     ):
         return
     if named := row.policy.run_site:
-        location = (
-            location
-            if named == parse_site_name(location)
-            else build_stable_location(named, tick.state.fleet.site_directories.get_directory_suffix(named))
-        )
-    elif (
-        row.site or row.task_queue not in SITE_BOUND_QUEUES
-    ):  # The run's other tasks may have no workers at this location.
+        if named != location.site:
+            location = tick.state.fleet.site_directories.get_stable_location(SiteLocation(named))
+    elif row.site or row.task_queue not in SITE_BOUND_QUEUES:
+        # The run's other tasks may have no workers at this location.
         task_queues = SITE_BOUND_QUEUES.intersection(
             key.task_queue for key in tick.tx.tasks.list_run_scheduling_keys(run.id) if not key.site
         )
         eligible = _list_serving_locations(tick, task_queues)
         location = eligible[0] if eligible and location not in eligible else location
-    run.site = tick.state.runs.sites[row.run] = sys.intern(location)  # Many runs share a few location names.
+    run.location = tick.state.runs.sites[row.run] = location
 
 
-def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> list[str]:
+def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> list[SiteLocation]:
     """Return the sorted locations that have a live worker for every one of these task queues."""
-    fleet, served = tick.state.fleet, Counter[str]()
+    fleet, served = tick.state.fleet, Counter[SiteLocation]()
     for task_queue in task_queues:
         eligible = (
             worker for worker in fleet.list_available(task_queue, tick.now) if fleet.is_alive(worker.name, tick.now)
         )
-        served.update({build_stable_location(parse_site_name(worker.site), worker.directory_id) for worker in eligible})
+        served.update({build_stable_location(worker.site, worker.directory_id) for worker in eligible})
     return sorted(location for location, count in served.items() if count == len(task_queues))
 
 
-def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | None:
+def get_cross_site_origin(tick: Tick, row: TaskRow, location: SiteLocation) -> RunSite | None:
     """Return the run's site if running a job at `location` makes it a cross-site job, otherwise None.
 
     Two site names that refer to the same directory count as one site.
@@ -211,12 +205,13 @@ def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | 
     bound = tick.state.runs.sites.get(row.run)
     if bound is None or bound == location or not row.policy.allows_cross_site:
         return None
-    run_dir, worker_dir = map(tick.state.fleet.site_directories.get_directory_suffix, (bound, location))
-    if run_dir and run_dir == worker_dir:
+    directories = tick.state.fleet.site_directories
+    run_dir = directories.get_stable_location(bound).directory
+    if run_dir and run_dir == directories.get_stable_location(location).directory:
         return None
     waits = row.policy.on_site_lost == "wait"
     timeout_s = None if waits else tick.config.site_lost_after.total_seconds()
-    return RunSite(name=parse_site_name(bound), site_dir_id=run_dir, unreachable_timeout_s=timeout_s)
+    return RunSite(name=bound.site, site_dir_id=run_dir, unreachable_timeout_s=timeout_s)
 
 
 _REKEY_BATCH_SIZE = 2_000
@@ -224,7 +219,7 @@ _REKEY_BATCH_SIZE = 2_000
 
 def _unpin(tick: Tick, run: RunRow) -> None:
     """Unpin a run, and request new scheduling keys for its ready tasks, which no longer wait for the site."""
-    run.site = None
+    run.location = None
     del tick.state.runs.sites[run.id]
     tick.add_command(run.id, "rekey")
 

@@ -207,7 +207,7 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
         body.get("options"),
         placement,
     ]
-    return compute_short_digest(dump_json([*constraints, row.workflow, run.owner, run.site]))
+    return compute_short_digest(dump_json([*constraints, row.workflow, run.owner, run.location]))
 
 
 def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> tuple[dict[str, Json], str]:

@@ -12,7 +12,6 @@ from warrener.broker.topology import CONTROL_EXCHANGE, get_worker_control_queue
 from warrener.core.clock import Clock
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, StoreUnavailableError
 from warrener.core.ids import new_token
-from warrener.core.run_states import parse_site_name
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Store
 from warrener.external.base import validate_output
@@ -104,7 +103,7 @@ class EventProcessorLoop:
             eligible = [
                 entry
                 for entry in fleet.list_known(TaskQueue(task_queue))
-                if site in (None, parse_site_name(entry.site)) and fleet.is_alive(entry.name, now)
+                if site in (None, entry.site) and fleet.is_alive(entry.name, now)
             ]
             in_flight = sum(next(iter(batch.values())).circuit == circuit for batch in self._in_flight)
             capacity = (

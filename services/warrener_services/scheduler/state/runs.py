@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import RunId
+from warrener.core.sites import SiteLocation
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.commands import RunCommand
@@ -119,7 +120,7 @@ class Runs:
     `sites` and `paused` are complete, so that dispatching needs no run rows. The other fields are filled on demand.
     """
 
-    sites: dict[RunId, str] = field(default_factory=dict)
+    sites: dict[RunId, SiteLocation] = field(default_factory=dict)
     """The location to which each run is pinned."""
     paused: set[RunId] = field(default_factory=set)
     cached: dict[RunId, RunRow] = field(default_factory=dict)

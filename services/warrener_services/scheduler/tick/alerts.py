@@ -11,7 +11,7 @@ from shlex import quote
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.run_states import RunState, parse_site_name
+from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.db.rows.runs import RunRow
@@ -66,7 +66,7 @@ def _get_alert_kind(row: TaskRow) -> AlertKind | None:
 
 
 def _build_task_alert(kind: AlertKind, row: TaskRow, text: str, run: RunRow | None = None, **fields: object) -> Alert:
-    owner, site = ("", "") if run is None else (run.owner, parse_site_name(run.site))
+    owner, site = ("", "") if run is None else (run.owner, run.site or "")
     return Alert(
         kind,
         f"{row.run}/{row.name}",

@@ -32,7 +32,7 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     )
     return key._replace(
         need=get_required_resources(row.slots, json.loads(spec or row.spec)) if row.kind == TaskKind.JOB else key.need,
-        run_site=state.runs.sites.get(row.run, "") if is_site_bound else "",
+        run_location=state.runs.sites.get(row.run) if is_site_bound else None,
         run=key.run and row.run,
         owner=row.owner if "owner" in state.ready_queues.partition_keys or ("owner", row.owner) in pauses else "",
         workflow=next(iter(paused_workflows), ""),

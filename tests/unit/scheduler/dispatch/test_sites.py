@@ -10,6 +10,7 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, submit_run
 from warrener.core.errors import FailureCause
 from warrener.core.kinds import TaskKind
+from warrener.core.sites import SiteLocation
 from warrener.messages.control import QueueDemand
 from warrener.messages.dispatches import ClaimGrant, RunSite
 from warrener.messages.reports import AttemptOutcome
@@ -93,7 +94,7 @@ def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
     run = submit_run(harness, {"a": {"job": FILES | {"target": "hpc"}}, **more}, **top)
     grant = harness.grant(hpc, harness.last_dispatch("a"))
     assert grant.run_site == (None if site == "west" else RunSite(name=site, site_dir_id=site))
-    assert harness.get_run(run).site == f"{site}~{site}"
+    assert harness.get_run(run).location == SiteLocation(site, site)
 
 
 @pytest.mark.parametrize("site", ["west", "misspelt"])

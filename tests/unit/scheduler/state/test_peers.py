@@ -8,6 +8,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import FencedError
 from warrener.core.ids import get_run_shard
 from warrener.core.kinds import TaskKind
+from warrener.core.sites import SiteLocation
 from warrener.core.task_states import TaskState
 from warrener.messages.base import decode, encode
 from warrener.messages.control import QueueDemand, SchedulerDemand, WakeupMessage
@@ -279,7 +280,7 @@ def test_invalid_run_site_does_not_prevent_publishing_demand(alone: SchedulerHar
     alone.add_workers(worker)
     run = alone.submit({"a": job(), "b": job(), "c": job()})
     alone.grant(worker, alone.last_dispatch())
-    alone.engine.state.runs.sites[run] = "No Site!"
+    alone.engine.state.runs.sites[run] = SiteLocation("No Site!")
     alone.hints.clear()
     alone.advance(seconds=2)
     published = list_published_demands(alone)[-1]

@@ -17,6 +17,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.kinds import TaskKind
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.dispatches import SlotLimit
@@ -36,7 +37,8 @@ class WorkerRecord:
     """The sequence number of the latest heartbeat."""
     kind: TaskKind
     task_queues: tuple[TaskQueue, ...]
-    site: str
+    location: SiteLocation
+    """The current location, which changes when the site gets a different oldest directory."""
     host: str
     member: str | None
     slots: int
@@ -66,6 +68,11 @@ class WorkerRecord:
     cached: Mapping[str, int] = field(default_factory=dict)
     load: float = 0.0
     speed: float = 1.0
+
+    @property
+    def site(self) -> str:
+        """The name of the worker's site."""
+        return self.location.site
 
     @property
     def reported_attributes(self) -> HostAttributes | None:

@@ -10,7 +10,7 @@ from operator import attrgetter
 
 from warrener.core.ids import RunId
 from warrener.core.kinds import SITE_BOUND_KINDS
-from warrener.core.run_states import parse_site_name
+from warrener.core.sites import SiteLocation
 from warrener.core.task_queues import TaskQueue, get_worker_queue
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertFilter
@@ -143,7 +143,7 @@ class WorkerRegistry:
             seq=heartbeat.seq,
             kind=row.kind,
             task_queues=row.task_queues,
-            site=self.site_directories.get_location(row.site, heartbeat.site_dir_id),
+            location=self.site_directories.get_location(row.site, heartbeat.site_dir_id),
             host=row.host,
             member=row.member,
             slots=0,
@@ -178,8 +178,8 @@ class WorkerRegistry:
 
     def _update_locations(self, site: str) -> None:
         for worker in self:
-            if parse_site_name(worker.site) == site:
-                worker.site = self.site_directories.get_location(site, worker.directory_id)
+            if worker.site == site:
+                worker.location = self.site_directories.get_location(site, worker.directory_id)
 
     def _has_capacity(self, now: datetime) -> bool:
         """Return whether another worker can be registered, removing silent workers if the registry is full."""
@@ -388,12 +388,12 @@ class SiteMonitor:
     Their next tasks fail without waiting for the timeout again.
     """
     next_check_at: datetime | None = None
-    _last_heartbeat_at: dict[str, datetime] = field(default_factory=dict)
+    _last_heartbeat_at: dict[SiteLocation, datetime] = field(default_factory=dict)
     _checked_at: datetime | None = None
 
     def find_silent(
-        self, locations: Iterable[str], fleet: WorkerRegistry, now: datetime, timeout: timedelta
-    ) -> set[str]:
+        self, locations: Iterable[SiteLocation], fleet: WorkerRegistry, now: datetime, timeout: timedelta
+    ) -> set[SiteLocation]:
         """Monitor these locations, and return those where no worker with file access sent a heartbeat within `timeout`.
 
         Heartbeats from drained workers count too.
@@ -401,8 +401,10 @@ class SiteMonitor:
         if self._checked_at is not None and now - self._checked_at >= WORKER_EXPIRY:
             # Start over, because workers may have appeared and expired unnoticed since the last check.
             self._last_heartbeat_at.clear()
-        workers = sorted((worker.last_heartbeat_at, worker.site) for worker in fleet if worker.kind in SITE_BOUND_KINDS)
-        latest = {site: at for at, site in workers}
+        workers = sorted(
+            (worker.last_heartbeat_at, worker.location) for worker in fleet if worker.kind in SITE_BOUND_KINDS
+        )
+        latest = {location: at for at, location in workers}
         known = {location: self._last_heartbeat_at.get(location, now) for location in set(locations)}
         self._last_heartbeat_at = {
             location: max(at, latest.get(fleet.site_directories.resolve_location(location), at))

@@ -1,7 +1,8 @@
 """Detects when hosts use the same site name but different directories, so that they never share a run.
 
-Each directory is a separate *location*. The location of a site's oldest directory is the site name itself. Any other
-location is named `site~suffix`, where the suffix is the end of the directory's ID.
+Each directory is a separate `SiteLocation`. A run is pinned to a *stable* location, which names its directory. Workers
+and tasks are matched by their *current* location, which omits the directory if it is the site's oldest. A task that
+names only a site therefore runs in that directory.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from datetime import datetime, timedelta
 
 from cachetools import FIFOCache
 
+from warrener.core.sites import SiteLocation
 from warrener.scheduling.alerts import Alert, AlertKind
 
 _RETENTION = timedelta(minutes=10)
@@ -22,9 +24,9 @@ _MAX_LISTED_HOSTS = 3
 _SUFFIX_LENGTH = 4
 
 
-def build_stable_location(site: str, directory: str) -> str:
-    """Return a location name that keeps referring to this directory, even if others later use the same site name."""
-    return f"{site}~{directory[-_SUFFIX_LENGTH:]}" if directory else site
+def build_stable_location(site: str, directory_id: str) -> SiteLocation:
+    """Return a location that keeps referring to this directory, even if others later use the same site name."""
+    return SiteLocation(site, directory_id[-_SUFFIX_LENGTH:])
 
 
 @dataclass(slots=True)
@@ -46,22 +48,22 @@ class SiteDirectoryTracker:
             directories[directory] = now, host
         return min(directories) != min(known, default=directory)
 
-    def get_location(self, site: str, directory: str) -> str:
-        """Return a worker's location: the site name for the site's oldest directory, and a suffixed name otherwise."""
-        return (
-            site
-            if not directory or directory == min(self._seen.get(site, (directory,)))
-            else build_stable_location(site, directory)
-        )
+    def get_location(self, site: str, directory_id: str) -> SiteLocation:
+        """Return the current location of a worker."""
+        is_oldest = directory_id == min(self._seen.get(site, (directory_id,)))
+        return SiteLocation(site) if is_oldest else build_stable_location(site, directory_id)
 
-    def resolve_location(self, location: str) -> str:
-        """Return the current name of a stable location, which is the site name while its directory is the oldest."""
-        site, _, suffix = location.partition("~")
-        return site if suffix and min(self._seen.get(site, ("",))).endswith(suffix) else location
+    def resolve_location(self, location: SiteLocation) -> SiteLocation:
+        """Convert a stable location to a current one."""
+        is_oldest = self._get_oldest_id(location.site).endswith(location.directory)
+        return SiteLocation(location.site) if is_oldest else location
 
-    def get_directory_suffix(self, location: str) -> str:
-        """Return the suffix of the ID of a location's directory, or an empty string if it is unknown."""
-        return location.partition("~")[2] or min(self._seen.get(location, ("",)))[-_SUFFIX_LENGTH:]
+    def get_stable_location(self, location: SiteLocation) -> SiteLocation:
+        """Convert a current location to a stable one. Its directory stays empty if no worker has reported any."""
+        return build_stable_location(location.site, location.directory or self._get_oldest_id(location.site))
+
+    def _get_oldest_id(self, site: str) -> str:
+        return min(self._seen.get(site, ("",)))
 
     def take_alert(self, site: str) -> Alert | None:
         """Return an alert, once per change, when a site turns out to have several directories or has only one again."""

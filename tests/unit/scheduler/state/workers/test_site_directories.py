@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.kinds import TaskKind
+from warrener.core.sites import SiteLocation
 from warrener.messages.control import SchedulerDemand
 from warrener.worker.host.site_inventory import get_site_dir_id
 
@@ -33,7 +34,7 @@ def test_run_stays_on_hosts_that_share_its_files(harness: SchedulerHarness) -> N
     harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="b2"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     harness.deliver(two.report(harness.grant(two, harness.last_dispatch("a"))))
-    assert harness.get_run(run).site == "local~b2"
+    assert harness.get_run(run).location == SiteLocation("local", "b2")
     assert harness.routes[-1][:2] == ("worker.two", ["b"])
     harness.deliver(one.claim(harness.last_dispatch("b")))
     assert one.refusals
@@ -113,7 +114,7 @@ def test_run_is_pinned_to_directory_of_just_restarted_worker(harness: SchedulerH
     harness.deliver(restarted.claim(dispatch := harness.last_dispatch("a")))
     assert restarted.grants == []
     harness.deliver(restarted.heartbeat(site_dir_id="b2"))
-    assert harness.get_run(run).site == "local~b2"
+    assert harness.get_run(run).location == SiteLocation("local", "b2")
     harness.deliver(restarted.report(restarted.grants[0]))
     harness.deliver(one.claim(harness.last_dispatch("b")))
     assert one.grants == []
