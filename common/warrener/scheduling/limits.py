@@ -22,7 +22,7 @@ LIMIT_FAMILY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,62}\*")
 MAX_LIMIT_VALUE = 1_000_000
 MAX_LIMITS_PER_TASK = 8
 """The maximum number of limits that one task may use."""
-KEEP_FOR_ATTEMPT, KEEP_FOR_TASK = KEEP_SCOPES = "attempt", "task"
+KEEP_FOR_ATTEMPT, KEEP_FOR_TASK = "attempt", "task"
 QUOTA_PREFIX = "quota:"
 """The prefix of the limit on one owner's tasks, followed by the owner's name. It is unlimited unless a quota is set."""
 _MAX_PROBLEMS = 10

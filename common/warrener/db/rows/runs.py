@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hmac
+import json
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -116,6 +117,11 @@ class RunRow:
     def notify_events(self) -> list[str]:
         """The events about which the run's owner is notified."""
         return (self.notify or "").split()
+
+    @property
+    def group_limits(self) -> dict[str, int]:
+        """The maximum number of active tasks, by group. The group "" is the whole run, and has its `max_parallel`."""
+        return {} if self.groups is None else json.loads(self.groups)
 
     @property
     def origin_schedule(self) -> str:

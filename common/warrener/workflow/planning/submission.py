@@ -194,11 +194,8 @@ def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) 
     if run.concurrency is None or run.when_full != "reject":
         return None
     others = tx.runs.list_by_concurrency_key(run.concurrency, run.max_runs or 1)
-    return (
-        None
-        if len(others) + pending_count < (run.max_runs or 1)
-        else f"concurrency: {format_concurrency_full(run, others)}"
-    )
+    is_full = len(others) + pending_count >= (run.max_runs or 1)
+    return f"concurrency: {format_concurrency_full(run, others)}" if is_full else None
 
 
 def format_concurrency_full(run: RunRow, others: Sequence[RunRow]) -> str:

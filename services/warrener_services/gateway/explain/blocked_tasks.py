@@ -70,10 +70,8 @@ class RunExplanationContext:
 def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunExplanationContext:
     """Load the rows needed to explain these tasks. Groups are counted with the scheduler's own `RunThrottle`."""
     active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.groups else []
-    full: dict[str, list[TaskRow]] = {
-        group: []
-        for group in RunThrottle.from_active(_get_group_limits(run), (row.policy.groups for row in active)).full_groups
-    }
+    throttle = RunThrottle.from_active(run.group_limits, (row.policy.groups for row in active))
+    full: dict[str, list[TaskRow]] = {group: [] for group in throttle.full_groups}
     for row in active:
         for group in full.keys() & row.policy.groups:
             full[group].append(row)
@@ -222,7 +220,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationCont
     group = max((item for item in task.policy.groups if context.full_groups.get(item)), default=None)
     if group is None:
         return ""
-    maximum = _get_group_limits(run)[group]
+    maximum = run.group_limits[group]
     bound = (
         f"its group {format_one_line(group)} has `max: {maximum}`"
         if group
@@ -306,11 +304,6 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunEx
     if full := _describe_full_group(task, run, context):
         return f"The next item is blocked by a concurrency limit: {full}."
     return "More items are created as workers start the earlier ones."
-
-
-def _get_group_limits(run: RunRow) -> Mapping[str, int]:
-    bounds: Mapping[str, int] = json.loads(run.groups or "{}")
-    return bounds
 
 
 def _format_task_states(rows: Sequence[TaskRow]) -> str:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from warrener.api.admin import LimitView, PlannedTaskView, PlanView
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import TaskQueue
+from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.runs import RunRow
 from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, parse_limit_uses
@@ -40,7 +41,8 @@ def build_plan_view(
 ) -> PlanView:
     """Build the predicted execution plan of a run."""
     durations_s = [_estimate_duration_s(task, explainer.get_mean_durations_s(plan.name)) for task in plan.tasks]
-    spans = _compute_spans(explainer, definition, plan, durations_s)
+    limit_rows = {row.name: row for row in explainer.tx.limits.list_all()}
+    spans = _compute_spans(explainer, definition, plan, durations_s, limit_rows)
     visible, limits = plan.tasks[:_MAX_LISTED_TASKS], {item.name: item for item in list_limit_views(explainer.tx)}
     placed = [_describe_placement(explainer, task, run, durations_s[task.n]) for task in visible]
     blockers = [
@@ -70,7 +72,7 @@ def build_plan_view(
     ]
     # A task of unknown duration counts as zero here, so the result is still a lower bound.
     path_s = max(compute_upward_ranks(graph, [_get_finite(item.added_s) or 0.0 for item in spans]))
-    bounds = _list_lower_bounds(explainer, plan, [_get_finite(seconds) or 0.0 for seconds in durations_s])
+    bounds = _list_lower_bounds(explainer, plan, [_get_finite(seconds) or 0.0 for seconds in durations_s], limit_rows)
     path = [(path_s, "its critical path")]
     # The path through a map can tie with the limit that makes its items wait. Prefer the limit, which explains more.
     has_waves = any(item.tail_s for item in spans)
@@ -122,11 +124,14 @@ class _TaskSpan(NamedTuple):
 
 
 def _compute_spans(
-    explainer: PlacementExplainer, definition: WorkflowDefinition, plan: RunPlan, durations_s: Sequence[float]
+    explainer: PlacementExplainer,
+    definition: WorkflowDefinition,
+    plan: RunPlan,
+    durations_s: Sequence[float],
+    limits: Mapping[str, LimitRow],
 ) -> list[_TaskSpan]:
     """Compute the span of each task. A map runs its items in waves, as many at a time as its limits allow."""
     slots = cache(partial(_count_slots, explainer))
-    limits = {row.name: row for row in explainer.tx.limits.list_all()}
     spans = [_TaskSpan(seconds) for seconds in durations_s]
     maps = [task for task in plan.tasks if _get_for_each(task) and math.isfinite(durations_s[task.n])]
     # In a chain of maps, each map must be handled before its follower. It has the higher upward rank.
@@ -202,7 +207,7 @@ def _describe_placement(
 
 
 def _list_lower_bounds(
-    explainer: PlacementExplainer, plan: RunPlan, durations_s: Sequence[float]
+    explainer: PlacementExplainer, plan: RunPlan, durations_s: Sequence[float], limits: Mapping[str, LimitRow]
 ) -> Iterator[tuple[float, str]]:
     """Yield lower bounds on a run's duration, with reasons, from each task queue's slots and each limit and rate."""
     work, taken, starts = defaultdict[TaskQueue, float](float), defaultdict[str, float](float), Counter[str]()
@@ -215,9 +220,8 @@ def _list_lower_bounds(
     for task_queue, slot_s in work.items():
         if slots := _count_slots(explainer, task_queue):
             yield slot_s / slots, f"the {slots:,} slot{'s' * (slots > 1)} of task queue {task_queue}"
-    rows = {row.name: row for row in explainer.tx.limits.list_all()}
     for name, seconds in taken.items():
-        if (row := find_limit_entry(name, rows)) is not None and row.maximum:
+        if (row := find_limit_entry(name, limits)) is not None and row.maximum:
             yield seconds / row.maximum, f"the limit {name} (maximum: {row.maximum:,})"
         if row is not None and row.rate is not None:
             yield (

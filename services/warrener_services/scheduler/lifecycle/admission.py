@@ -161,6 +161,15 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
     tick.runs.abandon_restart(run)
 
 
+def cancel_superseded_runs(tick: Tick, runs: Iterable[RunRow], by: str) -> None:
+    """Request the cancellation of admitted runs that a newer run or occurrence replaces. `by` names the newer one."""
+    requested = {command.run for command in tick.changes.commands.new if command.action == "cancel"}
+    for run in runs:
+        # A second cancellation would also stop the run's `finally` tasks.
+        if run.state != RunState.CANCELLING and run.id not in requested:
+            tick.add_command(run.id, "cancel", f"{SUPERSEDED} {by}")
+
+
 def release_deferred_commands(tick: Tick, run: RunRow) -> None:
     """Make the commands that were deferred until a run's admission eligible for execution."""
     for command in tick.tx.commands.list_by_run(run.id):
@@ -372,18 +381,14 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
     def is_replaceable(other: RunRow) -> bool:
         return other.owner == run.owner and other.when_full is not None
 
-    reason = f"{SUPERSEDED} by run {run.id}"
     replaced = [*filter(is_replaceable, waiting)]
     if run.when_full == "cancel_running":  # Keep the newest runs.
         too_many = len(active) + len(replaced) + 1 - (run.max_runs or 1)
         replaced = [*filter(is_replaceable, active), *replaced][: max(0, too_many)]
+    cancel_superseded_runs(tick, [other for other in replaced if not other.blocked], f"by run {run.id}")
     for other in replaced:
         if other.blocked:
-            cancel_waiting_run(tick, other, reason)
-        elif other.state != RunState.CANCELLING and all(
-            new_command[:2] != (other.id, "cancel") for new_command in tick.changes.commands.new
-        ):
-            tick.add_command(other.id, "cancel", reason)
+            cancel_waiting_run(tick, other, f"{SUPERSEDED} by run {run.id}")
     return [other for other in waiting if other.state not in FINAL_RUN_STATES]
 
 

@@ -11,7 +11,6 @@ from functools import partial
 from itertools import islice
 from zoneinfo import ZoneInfo
 
-from warrener.core.run_states import RunState
 from warrener.core.timezones import format_timestamp, get_timezone
 from warrener.db.rows.schedules import (
     SCHEDULE_ORIGIN,
@@ -25,7 +24,7 @@ from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON, MAX_WAITING_OCCURRENCES, OccurrenceReason, Schedule
 from warrener.workflow.spec.schedule import load_schedule, try_load_schedule
-from warrener_services.scheduler.lifecycle.admission import SUPERSEDED
+from warrener_services.scheduler.lifecycle.admission import cancel_superseded_runs, check_quota
 from warrener_services.scheduler.schedules.occurrences import MAX_PER_SCHEDULE, RECHECK_INTERVAL, OccurrenceBatch
 
 
@@ -149,14 +148,8 @@ class ScheduleEvaluator:
             self._batch.skip(old, OccurrenceReason.SUPERSEDED, by)
         self._unread_count, self._waiting = 0, [self._batch.save(occurrence)]
         if self._schedule.overlap == "cancel_running":
-            self._cancel_active_runs(f"{SUPERSEDED} {by}")
-
-    def _cancel_active_runs(self, reason: str) -> None:
-        tick = self._tick
-        cancelled = {command.run for command in tick.changes.commands.new if command.action == "cancel"}
-        for name, run in sorted(tick.runs.read_many({*self._active_runs} - cancelled).items()):
-            if run.state != RunState.CANCELLING:  # A second cancellation would also stop the run's `finally` tasks.
-                tick.add_command(name, "cancel", reason)
+            active = self._tick.runs.read_many({*self._active_runs})
+            cancel_superseded_runs(self._tick, [active[run] for run in sorted(active)], by)
 
     def _start_waiting(self) -> datetime | None:
         """Start as many waiting occurrences as possible, and return when to check the remaining ones."""
@@ -170,7 +163,7 @@ class ScheduleEvaluator:
             is_stored = not self._waiting if self._newest_first else self._unread_count > 0
             if (is_stored and not stored) or self._batch.must_wait(self._row.deployed):
                 return self._now
-            if not self._batch.reserve_quota(self._row.deployed.owner):
+            if check_quota(self._tick, self._row.deployed.owner):
                 return self._now + RECHECK_INTERVAL
             self._unread_count -= is_stored
             self._start(stored.pop(0) if is_stored else self._waiting.pop(-1 if self._newest_first else 0))
@@ -279,8 +272,8 @@ def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: Backfil
             backfill.existing += 1
         elif batch.must_wait(backfill.deployed):
             return now
-        elif not slots.has_capacity(row.name, backfill.id, backfill.parallel) or not batch.reserve_quota(
-            backfill.deployed.owner
+        elif not slots.has_capacity(row.name, backfill.id, backfill.parallel) or check_quota(
+            batch.tick, backfill.deployed.owner
         ):
             return now + RECHECK_INTERVAL
         elif (

@@ -30,7 +30,7 @@ from warrener.workflow.planning.submission import SubmissionPlanner
 from warrener.workflow.spec.schedule import render_schedule_params
 from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
-from warrener_services.scheduler.lifecycle.admission import OriginSlots, check_quota
+from warrener_services.scheduler.lifecycle.admission import OriginSlots
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
 MAX_PER_SCHEDULE = 100
@@ -79,10 +79,6 @@ class OccurrenceBatch:
     def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return the logical times whose runs have all finished, and whose last run failed or was cancelled."""
         return self.tick.tx.occurrences.filter_failed(schedule, times) - self._get_started_times(schedule)
-
-    def reserve_quota(self, owner: str) -> bool:
-        """Count one more run against an owner's quota, and return whether the quota allowed it."""
-        return check_quota(self.tick, owner) is None
 
     def save(self, occurrence: OccurrenceRow) -> OccurrenceRow:
         """Save an occurrence when this tick commits."""

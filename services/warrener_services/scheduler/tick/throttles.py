@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 from collections import defaultdict
 
@@ -31,7 +30,7 @@ class TickThrottles:
         throttle = self._state.runs.throttles.get(run)
         if throttle is None:
             row = self._runs.get_for_update(run)
-            maximums = {} if row is None or row.groups is None else json.loads(row.groups)
+            maximums = {} if row is None else row.group_limits
             active = (task.policy.groups for task in self._tasks.list_by_run(run) if is_active(task))
             throttle = self._state.runs.throttles[run] = RunThrottle.from_active(maximums, active)
             if row is not None and "" in maximums:
@@ -83,7 +82,7 @@ class TickThrottles:
     def _link_throttle(self, run: RunRow, throttle: RunThrottle) -> None:
         """Link a newly created throttle to the throttles of its parent run and child runs."""
         parent = None if run.parent is None else self._runs.read_many({run.parent}).get(run.parent)
-        if parent is not None and parent.finished_at is None and "" in json.loads(parent.groups or "{}"):
+        if parent is not None and parent.finished_at is None and "" in parent.group_limits:
             throttle.parent = parent.id
         new = [entry.id for entry in self._runs.new.values() if entry.parent == run.id]
         stored = () if run.id in self._runs.new else self._tx.runs.list_active_children(run.id)
@@ -91,6 +90,6 @@ class TickThrottles:
             self._runs.read_many({*stored, *new}).items(), key=lambda item: get_creation_key(item[0])
         ):
             if inner.finished_at is None and inner.groups is not None:
-                self.get(name).parent = run.id if "" in json.loads(inner.groups) else None
+                self.get(name).parent = run.id if "" in inner.group_limits else None
                 throttle.update_lent(name, self.get(name))
                 throttle.borrowers[name] = None
