@@ -41,7 +41,6 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import SubmissionPlanner, build_definition_row
 from warrener_services.gateway.admission import validate_submission
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.routes import revisions
 
 OWNER = "tester"
@@ -187,12 +186,10 @@ class SimClient:
         # unavailable.
         with suppress(ConflictError, InvalidWorkflowError, StoreUnavailableError):
             if action == "change":
-                await revisions.change(run, ChangeRunRequest(params={"p": number}), TOKEN_HOLDER, self._gateway)
+                await revisions.change(run, ChangeRunRequest(params={"p": number}), self._gateway)
             else:
                 more = {f"more-{number}": {"call": {"function": "app.f"}, "needs": [task]}}
-                await revisions.add(
-                    run, AddTasksRequest(workflow={"tasks": more}, reason=min(more)), TOKEN_HOLDER, self._gateway
-                )
+                await revisions.add(run, AddTasksRequest(workflow={"tasks": more}, reason=min(more)), self._gateway)
 
     async def rescue(self, key: str, workflow: dict[str, Any]) -> None:
         """Submit a rescue run that does the remaining work of a failed or cancelled run."""
@@ -203,7 +200,7 @@ class SimClient:
         with suppress(ConflictError, StoreUnavailableError):
             file = await revisions.get_rescue_file(run, self._gateway)
             body = dump_json({"workflow": workflow, "owner": OWNER, "key": name.key, "rescue": file})
-            new = await validate_submission(self._gateway, TOKEN_HOLDER, body.encode())
+            new = await validate_submission(self._gateway, "default", body.encode())
             changes = ChangeSet(
                 runs=RunChanges(definitions=[new.definition], new=[*new.rows]),
                 commands=CommandChanges(new=[*new.commands]),

@@ -14,7 +14,6 @@ from warrener.core.field_types import MAX_DATETIME
 from warrener.core.ids import RunId
 from warrener.db.rows.schedules import OccurrenceRow
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.routes import schedules as routes
 
 SCHEDULE_NAME = "default/w"
@@ -46,7 +45,7 @@ class SchedulesHarness(SchedulerHarness):
         request = DeployRequest(
             workflow={"workflow": "w", "schedule": schedule, "tasks": {"a": call()}, **top}, by="me"
         )
-        return asyncio.run(routes.deploy(request, "default", TOKEN_HOLDER, self.gateway))
+        return asyncio.run(routes.deploy(request, "default", self.gateway))
 
     def pause(self) -> None:
         run_sync(routes.pause_schedule(SCHEDULE_NAME, PauseScheduleRequest(), self.gateway))
@@ -56,7 +55,7 @@ class SchedulesHarness(SchedulerHarness):
 
     def backfill(self, begins: str, ends: str, **more: Any) -> BackfillView:
         request = BackfillRequest(**{"from": begins, "to": ends, **more})
-        return asyncio.run(routes.create_backfill(SCHEDULE_NAME, request, TOKEN_HOLDER, self.gateway))
+        return asyncio.run(routes.create_backfill(SCHEDULE_NAME, request, self.gateway))
 
     def get_backfill(self, backfill: BackfillView) -> BackfillView:
         return run_sync(routes.get_backfill(backfill.id, self.gateway))

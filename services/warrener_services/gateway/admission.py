@@ -21,7 +21,6 @@ from warrener.workflow.planning.submission import get_concurrency_rejection
 from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflow.worker_matching import MatchBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import Caller
 from warrener_services.gateway.queries.workers import build_placement_nodes
 from warrener_services.gateway.submissions.validation import (
     AdminFiles,
@@ -44,8 +43,10 @@ _QUOTA_RETRY_AFTER_S = 5.0
 _SUBPROCESS_CODE = "from warrener_services.gateway.submissions.validation import main; main()"
 
 
-async def accept_submission(gateway: GatewayContext, caller: Caller, body: bytes) -> SubmitResponse:
+async def accept_submission(gateway: GatewayContext, project: str, body: bytes) -> SubmitResponse:
     """Validate a JSON submission and commit all of its runs or none. Return after the commit.
+
+    `project` is the project of the runs that do not name one.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
@@ -53,7 +54,7 @@ async def accept_submission(gateway: GatewayContext, caller: Caller, body: bytes
         ConflictError: If a concurrency limit rejects a run.
         OverloadedError: If the owner's quota or the backlog is full.
     """
-    return await admit_submission(gateway, await validate_submission(gateway, caller, body))
+    return await admit_submission(gateway, await validate_submission(gateway, project, body))
 
 
 async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmission) -> SubmitResponse:
@@ -65,7 +66,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
         OverloadedError: If the owner's quota or the backlog is full.
     """
     violations, warnings = (
-        await find_policy_violations(gateway, submission),
+        await _find_policy_violations(gateway, submission),
         await find_unplaceable_tasks(gateway, submission),
     )
     violations += warnings if submission.strict else ()
@@ -93,15 +94,20 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     return submitted
 
 
-async def find_policy_violations(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
+async def enforce_policies(gateway: GatewayContext, submission: ValidatedSubmission) -> None:
+    """Raise `InvalidWorkflowError` if a submission violates a policy."""
+    if violations := await _find_policy_violations(gateway, submission):
+        raise InvalidWorkflowError(violations)
+
+
+async def _find_policy_violations(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
     """Return the reasons why new runs of a submission must be rejected: its targets, classes, limits or windows."""
-    bounds = await gateway.read(lambda tx: tx.limits.get_maximums()) if submission.limits else {}
-    unsatisfiable = (
-        await gateway.read(lambda tx: [*validate_run_windows(tx, submission.rows[0], submission.windows)])
-        if submission.windows
-        else []
-    )
-    return [*submission.violations, *check_limit_uses(submission.limits, bounds), *unsatisfiable]
+    violations, run = [*submission.violations], submission.rows[0]
+    if submission.limits:
+        violations += await gateway.read(lambda tx: check_limit_uses(submission.limits, tx.limits.get_maximums()))
+    if submission.windows:
+        violations += await gateway.read(lambda tx: [*validate_run_windows(tx, run, submission.windows)])
+    return violations
 
 
 def check_code_package(tx: Transaction, definition: DefinitionRow) -> list[str]:
@@ -174,7 +180,7 @@ def _check_run_quotas(
         raise OverloadedError(message, retry_after_s=_QUOTA_RETRY_AFTER_S)
 
 
-async def validate_submission(gateway: GatewayContext, caller: Caller, body: bytes) -> ValidatedSubmission:
+async def validate_submission(gateway: GatewayContext, project: str, body: bytes) -> ValidatedSubmission:
     """Validate a submission on the event loop, in a thread or in a subprocess, so as not to block other requests.
 
     Raises:
@@ -182,12 +188,12 @@ async def validate_submission(gateway: GatewayContext, caller: Caller, body: byt
         InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
     """
     now, shards, files = gateway.clock.now(), gateway.get_shard_count(), await gateway.get_admin_files()
-    run_check, submission = partial(parse_submission, body, now, shards, caller.project, files), None
+    run_check, submission = partial(parse_submission, body, now, shards, project, files), None
     # With YAML anchors, a short text can expand into a very large document.
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
         submission = _validate_with_cpu_limit(run_check, CpuLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
-    return submission or await _validate_in_subprocess(body, now, shards, caller.project, files)
+    return submission or await _validate_in_subprocess(body, now, shards, project, files)
 
 
 def _validate_in_thread(

@@ -219,7 +219,7 @@ class _SubmitFastPath:
         body = (await receive()).get("body", b"")
         response: Response
         try:
-            submitted = await accept_submission(self._gateway, await get_caller(Request(scope)), body)
+            submitted = await accept_submission(self._gateway, (await get_caller(Request(scope))).project, body)
         except Exception as error:  # noqa: BLE001 - like the application's exception handlers
             response = build_error_response(error, scope["path"])
         else:

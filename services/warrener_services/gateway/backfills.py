@@ -27,14 +27,13 @@ from warrener_services.gateway.deployments import (
     request_schedule_refresh,
     validate_scheduled_run,
 )
-from warrener_services.gateway.middleware.auth import Caller
 
 _MAX_LOGICAL_TIMES = 100_000
 _MAX_OPEN_BACKFILLS = 10
 _QUERY_BATCH_SIZE = 5_000
 
 
-async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, request: BackfillRequest) -> BackfillView:
+async def create_backfill(gateway: GatewayContext, name: str, request: BackfillRequest) -> BackfillView:
     """Create a backfill or, for a dry run, report what it would run.
 
     Raises:
@@ -63,7 +62,7 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
     times = await asyncio.to_thread(_list_logical_times, schedule, *span, recorded)
     definition = await gateway.read(lambda tx: load_deployed_definition(tx, deployed))
     await validate_scheduled_run(
-        gateway, caller, deployed, definition, times[0], task_class=request.task_class or BACKFILL_CLASS
+        gateway, deployed, definition, times[0], task_class=request.task_class or BACKFILL_CLASS
     )
     row = BackfillRow(
         deployed,

@@ -70,12 +70,11 @@ from warrener_services.gateway.admission import (
     admit_submission,
     check_code_package,
     check_notify_address,
-    find_policy_violations,
+    enforce_policies,
     find_unplaceable_tasks,
     validate_submission,
 )
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import Caller
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
@@ -126,7 +125,6 @@ def request_schedule_refresh(tx: Transaction, row: ScheduleRow) -> None:
 
 async def validate_scheduled_run(
     gateway: GatewayContext,
-    caller: Caller,
     deployed: DeploymentRow,
     definition: Json,
     logical_time: datetime,
@@ -137,13 +135,12 @@ async def validate_scheduled_run(
     Raises:
         InvalidWorkflowError: If the run would be rejected.
     """
-    submission = await _validate_run(gateway, caller, deployed, logical_time, {}, workflow=definition, **extra)
-    if violations := await find_policy_violations(gateway, submission):
-        raise InvalidWorkflowError(violations)
+    submission = await _validate_run(gateway, deployed, logical_time, {}, workflow=definition, **extra)
+    await enforce_policies(gateway, submission)
     return await find_unplaceable_tasks(gateway, submission)
 
 
-async def trigger_run(gateway: GatewayContext, caller: Caller, name: str, request: TriggerRequest) -> SubmittedRun:
+async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRequest) -> SubmittedRun:
     """Start a run of a deployed workflow, with the current time as its logical time.
 
     The run is committed together with its occurrence. It waits if the schedule's `overlap` policy does not allow
@@ -154,7 +151,7 @@ async def trigger_run(gateway: GatewayContext, caller: Caller, name: str, reques
         raise ConflictError(f"{deployed.workflow} was removed by {format_name(deployed.by)}; deploy it again")
     logical_time = now.replace(microsecond=0)
     submission = await _validate_run(
-        gateway, caller, deployed, logical_time, request.params, workflow=definition, key=request.key
+        gateway, deployed, logical_time, request.params, workflow=definition, key=request.key
     )
     (run,) = submission.rows
     run.origin = SCHEDULE_ORIGIN  # Later occurrences then count this run as one of the schedule's runs.
@@ -169,7 +166,6 @@ async def trigger_run(gateway: GatewayContext, caller: Caller, name: str, reques
 
 async def _validate_run(
     gateway: GatewayContext,
-    caller: Caller,
     deployed: DeploymentRow,
     logical_time: datetime,
     params: Mapping[str, Json],
@@ -183,9 +179,9 @@ async def _validate_run(
             lambda: render_schedule_params(load_schedule(rule), logical_time, EvaluationBudget())
         )
     )
-    run = {"owner": deployed.owner, "project": deployed.project, "logical_time": logical_time.isoformat()}
+    run = {"owner": deployed.owner, "logical_time": logical_time.isoformat()}
     return await validate_submission(
-        gateway, caller, json.dumps({**run, "params": {**schedule_params, **params}, **extra}).encode()
+        gateway, deployed.project, json.dumps({**run, "params": {**schedule_params, **params}, **extra}).encode()
     )
 
 
@@ -308,9 +304,7 @@ _MAX_LISTED_CHANGES = 200
 _get_content = attrgetter("digest", "owner", "rule")
 
 
-async def deploy_workflow(
-    gateway: GatewayContext, caller: Caller, project: str, request: DeployRequest
-) -> DeployResponse:
+async def deploy_workflow(gateway: GatewayContext, project: str, request: DeployRequest) -> DeployResponse:
     """Deploy a workflow under its name. Deploying an unchanged workflow has no effect.
 
     Raises:
@@ -328,7 +322,7 @@ async def deploy_workflow(
     )
     if request.after not in (None, version.version - 1):
         raise conflict
-    warnings = await _validate_next_run(gateway, caller, version, definition)
+    warnings = await _validate_next_run(gateway, version, definition)
     if definition.definition.get("notify"):
         warnings += await gateway.read(lambda tx: check_notify_address(tx, version.owner))
     links = get_workflow_links(project, definition.definition)
@@ -405,7 +399,7 @@ def _build_next_version(
 
 
 async def _validate_next_run(
-    gateway: GatewayContext, caller: Caller, version: DeploymentRow, definition: WorkflowDefinition
+    gateway: GatewayContext, version: DeploymentRow, definition: WorkflowDefinition
 ) -> list[str]:
     """Validate the next scheduled run, so that errors surface now rather than when it is due. Return any warnings."""
     if version.rule is None:
@@ -417,7 +411,7 @@ async def _validate_next_run(
             *warnings,
             "the schedule has no future occurrences; use `warrener workflows backfills create` to run past ones",
         ]
-    return [*warnings, *await validate_scheduled_run(gateway, caller, version, definition.definition, first)]
+    return [*warnings, *await validate_scheduled_run(gateway, version, definition.definition, first)]
 
 
 def _describe_changes(

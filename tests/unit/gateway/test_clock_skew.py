@@ -18,7 +18,6 @@ from warrener.core.ids import RunId
 from warrener.db.store import SqlStore
 from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 
 
 class WrongClock:
@@ -50,7 +49,7 @@ async def test_run_is_accepted_with_database_time(store: SqlStore, ahead: timede
         await wait_until(lambda: gateway.shards is not None)
         workflow = {"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}
         submitted = await accept_submission(
-            gateway, TOKEN_HOLDER, json.dumps({"owner": "ada", "workflow": workflow, "runs": [{}]}).encode()
+            gateway, "default", json.dumps({"owner": "ada", "workflow": workflow, "runs": [{}]}).encode()
         )
     for task in background_tasks:
         task.cancel()

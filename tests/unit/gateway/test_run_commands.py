@@ -21,7 +21,6 @@ from warrener.core.errors import ConflictError, StoreUnavailableError
 from warrener.core.ids import RunId
 from warrener_services.gateway import run_commands
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.gateway.routes.revisions import change
 from warrener_services.gateway.routes.run_commands import approve, pause, rerun, skip
@@ -50,10 +49,10 @@ async def test_scheduler_rejection_is_returned_as_conflict_error(
     finish_call(harness, call_worker, "a")
     results = await run_requests(
         harness,
-        rerun(run, RerunRequest(tasks=["a"]), TOKEN_HOLDER, gateway),
+        rerun(run, RerunRequest(tasks=["a"]), gateway),
         skip(run, SkipTaskRequest(task="a"), gateway),
         approve(run, ApprovalRequest(task="b"), gateway),
-        change(run, ChangeRunRequest(task="a", fields={"timeout": 5}), TOKEN_HOLDER, gateway),
+        change(run, ChangeRunRequest(task="a", fields={"timeout": 5}), gateway),
     )
     assert {type(result) for result in results} == {ConflictError}
     problems = [entry.problem for entry in status(harness, run).audit_log]
@@ -85,7 +84,7 @@ async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
     finish_call(harness, call_worker, "a", code=1)
     assert status(harness, run).is_finished
     response = await {
-        "rerun": lambda: rerun(run, RerunRequest(), TOKEN_HOLDER, gateway),
+        "rerun": lambda: rerun(run, RerunRequest(), gateway),
         "skip": lambda: skip(run, SkipTaskRequest(task="a", succeeded=True), gateway),
     }[action]()
     assert "stored but has not been processed yet: the scheduler is still busy" in response.pending
@@ -120,7 +119,7 @@ async def test_change_records_previous_values_and_claimed_name(
 ) -> None:
     run = submit_run(harness, CHAIN)
     request = ChangeRunRequest(task="b", fields={"timeout": "2h", "priority": 9}, name="root")
-    await run_requests(harness, change(run, request, TOKEN_HOLDER, gateway))
+    await run_requests(harness, change(run, request, gateway))
     (done,) = status(harness, run).audit_log
     assert (done.actor, done.problem) == ("token (claims to be 'root')", None)
     assert done.detail["was"]["fields"] == {"timeout": "1h", "priority": None}

@@ -30,7 +30,6 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_expression
 from warrener.workflow.templates.filters import FILTERS, EvaluationBudget, RenderBudget, TemplateError
 from warrener_services.gateway import admission
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.scheduler.handlers import events, polling
 from warrener_services.scheduler.schedules import polling as schedules
 
@@ -369,7 +368,7 @@ def test_gateway_moves_expensive_validation_off_its_event_loop(
     harness.cost_s = 0.01
     asyncio.run(
         admission.validate_submission(
-            harness.gateway, TOKEN_HOLDER, json.dumps({"workflow": workflow, "runs": [{}] * templates}).encode()
+            harness.gateway, "default", json.dumps({"workflow": workflow, "runs": [{}] * templates}).encode()
         )
     )
     assert on_the_loop_s[0] < 0.1

@@ -26,7 +26,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import get_run_context
 from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
 from warrener.workflow.templates.compiler import estimate_parse_time_s
-from warrener_services.gateway.admission import find_policy_violations, find_unplaceable_tasks, validate_submission
+from warrener_services.gateway.admission import enforce_policies, find_unplaceable_tasks, validate_submission
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.plans import build_plan_view
@@ -113,9 +113,10 @@ async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep
 @router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
 async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
     """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
-    submission = await validate_submission(gateway, caller, request.model_dump_json(exclude_unset=True).encode())
-    if violations := await find_policy_violations(gateway, submission):
-        raise InvalidWorkflowError(violations)
+    submission = await validate_submission(
+        gateway, caller.project, request.model_dump_json(exclude_unset=True).encode()
+    )
+    await enforce_policies(gateway, submission)
     text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
     if len(text) > _MAX_PLAN_CHARS or estimate_parse_time_s(text) > 1:
         raise ConflictError("the workflow would be accepted, but it is too large to predict its execution")

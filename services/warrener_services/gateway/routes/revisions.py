@@ -22,12 +22,11 @@ from warrener.db.rows.runs import RunRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
 from warrener.workflow.planning.submission import get_run_context
-from warrener_services.gateway.admission import check_code_package, find_policy_violations, validate_submission
+from warrener_services.gateway.admission import check_code_package, enforce_policies, validate_submission
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import Caller
 from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 from warrener_services.gateway.run_commands import submit_run_command
 
 _MAX_DEFINITION_CHARS = 1_000_000
@@ -37,9 +36,7 @@ router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 
 
 @router.post("/change", status_code=202, summary="Change a run's parameters, priority or unstarted tasks")
-async def change(
-    run: RunIdParam, request: ChangeRunRequest, caller: CallerDep, gateway: GatewayDep
-) -> RunCommandResponse:
+async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Change a run's parameters, priority or workflow definition, or the fields of one of its tasks.
 
     Tasks that have already started are not affected.
@@ -50,21 +47,19 @@ async def change(
         raise ConflictError("task: requires `fields`, and cannot be combined with `workflow`")
     if not (request.params or request.priority is not None or request.task or request.workflow):
         raise ConflictError("nothing to change; specify params, priority, a task's fields, or the workflow")
-    return await _revise_run(gateway, caller, run, "change", request, request)
+    return await _revise_run(gateway, run, "change", request, request)
 
 
-async def rerun_with_definition(
-    gateway: GatewayContext, caller: Caller, run: str, request: RerunRequest
-) -> RunCommandResponse:
+async def rerun_with_definition(gateway: GatewayContext, run: str, request: RerunRequest) -> RunCommandResponse:
     """Rerun the requested tasks with an edited workflow, as well as every task that the edit has changed."""
     change = ChangeRunRequest(workflow=request.workflow)
-    return await _revise_run(gateway, caller, run, "rerun", request, change, tasks=request.tasks)
+    return await _revise_run(gateway, run, "rerun", request, change, tasks=request.tasks)
 
 
 @router.post("/add", status_code=202, summary="Add tasks to a run")
-async def add(run: RunIdParam, request: AddTasksRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
+async def add(run: RunIdParam, request: AddTasksRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Add tasks to an unfinished run. The new tasks may depend on the run's existing tasks."""
-    return await _revise_run(gateway, caller, run, "add", request, ChangeRunRequest(), added=request.workflow)
+    return await _revise_run(gateway, run, "add", request, ChangeRunRequest(), added=request.workflow)
 
 
 @router.get("/rescue", summary="Export a run's rescue file")
@@ -102,9 +97,8 @@ async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Jso
     return await gateway.read(read)
 
 
-async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of the request
+async def _revise_run(
     gateway: GatewayContext,
-    caller: Caller,
     prefix: str,
     action: CommandAction,
     request: RunCommandRequest,
@@ -122,16 +116,14 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
     definition = await asyncio.to_thread(_build_revised_definition, text, change, added)
     unchanged = {
         "owner": found.owner,
-        "project": found.project,
         "task_class": None if found.parent else found.task_class,
     }
     unchanged["logical_time"] = None if found.logical_time is None else found.logical_time.isoformat()
     body = dump_json(
         {"workflow": definition, "params": params, "key": "revision", "priority": change.priority, **unchanged}
     ).encode()
-    revised = await validate_submission(gateway, caller, body)
-    if violations := await find_policy_violations(gateway, revised):
-        raise InvalidWorkflowError(violations)
+    revised = await validate_submission(gateway, found.project, body)
+    await enforce_policies(gateway, revised)
     if found.parent is None and revised.rows[0].concurrency not in (None, found.concurrency):
         raise ConflictError(
             f"this change would alter the `concurrency` key of run {found.id}, which is not allowed. Submit a "

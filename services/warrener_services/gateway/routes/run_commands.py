@@ -20,7 +20,7 @@ from warrener.workflow.spec.params import parse_params, resolve_params
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.rescue_files import get_output_size_error
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 from warrener_services.gateway.routes.revisions import rerun_with_definition
 from warrener_services.gateway.run_commands import submit_run_command
 
@@ -28,7 +28,7 @@ router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 
 
 @router.post("/rerun", status_code=202, summary="Rerun tasks of a run")
-async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
+async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
 
     If no tasks are named, the failed and cancelled tasks run again, and the succeeded tasks keep their results.
@@ -47,7 +47,7 @@ async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gatew
                 "all downstream tasks run again and must have stopped first"
             )
         await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), request.tasks))
-        return await rerun_with_definition(gateway, caller, run, request)
+        return await rerun_with_definition(gateway, run, request)
     detail: dict[str, Json] = {
         "tasks": request.tasks,
         "skip_downstream": request.skip_downstream,

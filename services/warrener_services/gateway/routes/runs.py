@@ -111,7 +111,7 @@ async def submit(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep)
 
     The same owner and key always identify the same run, so it is safe to retry the request.
     """
-    return await accept_submission(gateway, caller, request.model_dump_json(exclude_unset=True).encode())
+    return await accept_submission(gateway, caller.project, request.model_dump_json(exclude_unset=True).encode())
 
 
 @router.get("/runs", summary="List runs, newest first")

@@ -32,7 +32,7 @@ from warrener_services.gateway import backfills, deployments
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_occurrence_page, build_schedule_view, load_schedule_details
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
 router = APIRouter(tags=["schedules"])
 
@@ -49,12 +49,12 @@ _PageSizeParam = Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)]
 
 
 @router.post("/schedules", summary="Deploy a workflow")
-async def deploy(request: DeployRequest, project: ProjectDep, caller: CallerDep, gateway: GatewayDep) -> DeployResponse:
+async def deploy(request: DeployRequest, project: ProjectDep, gateway: GatewayDep) -> DeployResponse:
     """Deploy a new version of a workflow. The response is sent once the version is committed.
 
     A new or changed schedule never fires for times in the past.
     """
-    return await deployments.deploy_workflow(gateway, caller, project, request)
+    return await deployments.deploy_workflow(gateway, project, request)
 
 
 @router.get("/schedules", summary="List deployed workflows")
@@ -157,26 +157,22 @@ async def undeploy(name: ScheduleNameDep, request: ActorRequest, gateway: Gatewa
 
 
 @router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")
-async def trigger(
-    name: ScheduleNameDep, request: TriggerRequest, caller: CallerDep, gateway: GatewayDep
-) -> SubmittedRun:
+async def trigger(name: ScheduleNameDep, request: TriggerRequest, gateway: GatewayDep) -> SubmittedRun:
     """Start a run of a deployed workflow now. The response is sent once the run is committed.
 
     The run starts even if the schedule is paused, but waits if the `overlap` policy does not allow another active run.
     """
-    return await deployments.trigger_run(gateway, caller, name, request)
+    return await deployments.trigger_run(gateway, name, request)
 
 
 @router.post("/schedules/{workflow}/backfills", status_code=202, summary="Create a backfill")
-async def create_backfill(
-    name: ScheduleNameDep, request: BackfillRequest, caller: CallerDep, gateway: GatewayDep
-) -> BackfillView:
+async def create_backfill(name: ScheduleNameDep, request: BackfillRequest, gateway: GatewayDep) -> BackfillView:
     """Create a backfill, which starts runs for a range of past logical times.
 
     The response is sent once the backfill is committed. It keeps using the workflow version that is current at that
     time.
     """
-    return await backfills.create_backfill(gateway, caller, name, request)
+    return await backfills.create_backfill(gateway, name, request)
 
 
 @router.get("/backfills/{backfill}", summary="Get a backfill")

@@ -27,7 +27,6 @@ from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener_services.gateway import deployments
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.routes import revisions, run_commands, runs, schedules
 
 T = TypeVar("T")
@@ -54,9 +53,7 @@ def trigger(gateway: GatewayContext, key: str) -> RunId:
     async def request() -> RunId:
         writer = asyncio.create_task(gateway.submission_writer.run())
         try:
-            return RunId(
-                (await deployments.trigger_run(gateway, TOKEN_HOLDER, SCHEDULE_NAME, TriggerRequest(key=key))).id
-            )
+            return RunId((await deployments.trigger_run(gateway, SCHEDULE_NAME, TriggerRequest(key=key))).id)
         finally:
             writer.cancel()
 
@@ -125,9 +122,9 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
         assert by_origin["fill"] <= parallel
 
     workflow = {"workflow": "w", "tasks": tasks, "schedule": {"every": "20s", "overlap": overlap}, **top}
-    asyncio.run(schedules.deploy(DeployRequest(workflow=workflow, owner="me"), "default", TOKEN_HOLDER, gateway()))
+    asyncio.run(schedules.deploy(DeployRequest(workflow=workflow, owner="me"), "default", gateway()))
     past = {"from": "2026-03-01T11:57:40Z", "to": "2026-03-01T11:59:10Z", "parallel": parallel, "id": "fill"}
-    asyncio.run(schedules.create_backfill(SCHEDULE_NAME, BackfillRequest(**past), TOKEN_HOLDER, gateway()))
+    asyncio.run(schedules.create_backfill(SCHEDULE_NAME, BackfillRequest(**past), gateway()))
     with force_chunking(monkeypatch, max_tasks=seed % 2):
         for step in range(30):
             ids = [run.id for run in all_runs()]
@@ -243,7 +240,7 @@ def test_concurrent_reruns_distinguish_queued_refused_and_restarted_runs() -> No
     )  # Another user's retry arrives first.
 
     async def rerun_all() -> list[Any]:
-        requests = (run_commands.rerun(run, RerunRequest(), TOKEN_HOLDER, events_harness.gateway) for run in failed)
+        requests = (run_commands.rerun(run, RerunRequest(), events_harness.gateway) for run in failed)
         return await asyncio.gather(*requests, return_exceptions=True)
 
     refused, *queued = call_gateway(events_harness, rerun_all())
@@ -259,7 +256,7 @@ def test_invalid_restart_is_refused_immediately_instead_of_queued() -> None:
     before = events_harness.get_run(done)
     events_harness.start_run({"a": call()}, top=KEYED)
     with pytest.raises(ConflictError, match="the run has no failed tasks"):
-        call_gateway(events_harness, run_commands.rerun(done, RerunRequest(), TOKEN_HOLDER, events_harness.gateway))
+        call_gateway(events_harness, run_commands.rerun(done, RerunRequest(), events_harness.gateway))
     assert (events_harness.get_run(done).state, events_harness.get_run(done).finished_at) == (
         "succeeded",
         before.finished_at,
@@ -337,11 +334,11 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
         (third, ChangeRunRequest(priority=9, params={"p": 1})),
         (retried, ChangeRunRequest(priority=1)),
     ):
-        call_gateway(events_harness, revisions.change(run, change, TOKEN_HOLDER, events_harness.gateway))
+        call_gateway(events_harness, revisions.change(run, change, events_harness.gateway))
     with pytest.raises(ConflictError, match="alter the `concurrency` key"):
         call_gateway(
             events_harness,
-            revisions.change(second, ChangeRunRequest(params={"k": "other"}), TOKEN_HOLDER, events_harness.gateway),
+            revisions.change(second, ChangeRunRequest(params={"k": "other"}), events_harness.gateway),
         )
     assert "position in the queue is 1." in why(events_harness, third)
     assert_one_at_a_time(events_harness, [first, third, second, retried])
