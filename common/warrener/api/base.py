@@ -5,7 +5,7 @@ Clients ignore unknown fields in responses. The gateway rejects unknown fields i
 
 from __future__ import annotations
 
-from typing import Annotated, TypeVar
+from typing import Annotated, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -30,6 +30,12 @@ class ResponseModel(BaseModel):
     """The base class of response bodies. Instances are immutable, and unknown fields are ignored."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
+
+    @classmethod
+    def from_row(cls, row: object, /, **fields: object) -> Self:
+        """Build a response from the given fields, and take the others from the row's attributes of the same names."""
+        copied = {name: getattr(row, name) for name in cls.model_fields if name not in fields and hasattr(row, name)}
+        return cls(**copied, **fields)
 
 
 class RequestModel(BaseModel):

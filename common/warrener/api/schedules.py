@@ -167,7 +167,7 @@ class OccurrenceView(ResponseModel):
     offset_s: Int64 = Field(description="The UTC offset of the schedule's time zone at that time, in seconds.")
     tz: LongString = Field(description="The version of the tz database.")
     origin: LongString = Field(
-        description="What created the occurrence: clock (the schedule), hand (a manual trigger), or backfill:ID."
+        description="What created the occurrence: clock (the schedule), manual (a manual trigger), or backfill:ID."
     )
     version: Int64
     state: LongString

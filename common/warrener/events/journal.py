@@ -105,7 +105,8 @@ def open_journal(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_c
     journal.flush()
 
 
-_PENDING_OUTCOMES = (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
+PENDING_OUTCOMES = (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
+"""The outcomes of the deliveries whose events may still be processed."""
 
 
 def delete_expired_results(journal: EventJournal, limit: int) -> None:
@@ -126,7 +127,7 @@ def delete_expired_entries(journal: EventJournal, limit: int) -> None:
         consumed_offsets[link.topic] = min(
             consumed_offsets.get(link.topic, journal.offset), max(consumers[link.name].offset, link.since)
         )
-    retained = {row.offset for row in deliveries if row.outcome in _PENDING_OUTCOMES and row.consumer in consumers}
+    retained = {row.offset for row in deliveries if row.outcome in PENDING_OUTCOMES and row.consumer in consumers}
     retained |= {row.offset for row in expired if row.offset > consumed_offsets.get(row.topic, row.offset)}
     rows.entries.put(*(row._replace(due_at=journal.now + 7 * DAY) for row in expired if row.offset in retained))
     rows.entries.delete(row.offset for row in expired if row.offset not in retained)

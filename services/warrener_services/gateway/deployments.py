@@ -223,9 +223,7 @@ def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
     """Load the additional fields for the detail view of one deployed workflow."""
     return {
         "definition": load_deployed_definition(tx, row.deployed),
-        "versions": build_views(
-            tx.schedules.list_versions(row.name, _MAX_RECENT_ITEMS), lambda item: WorkflowVersionView(**item._asdict())
-        ),
+        "versions": build_views(tx.schedules.list_versions(row.name, _MAX_RECENT_ITEMS), WorkflowVersionView.from_row),
         "backfills": build_views(
             tx.schedules.list_backfills(row.name, _MAX_RECENT_ITEMS),
             lambda item: build_backfill_view(item, tx.occurrences.count_backfill_states(item)),
@@ -239,21 +237,14 @@ def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
 def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> BackfillView:
     """Build the view of a backfill. `run_counts` maps run states to the number of its runs in each."""
     schedule = try_load_schedule(row.deployed.rule)
-    return BackfillView(
-        id=row.id,
+    return BackfillView.from_row(
+        row,
         workflow=row.deployed.workflow,
         version=row.deployed.version,
         zone="UTC" if schedule is None else schedule.zone.key,
         state=row.desired_state if row.finished_at is None or row.desired_state == "cancelled" else "finished",
-        begins_at=row.begins_at,
-        ends_at=row.ends_at,
-        total=row.total,
-        started=row.started,
-        existing=row.existing,
-        refused=row.refused,
         active_runs=sum(number for state, number in run_counts.items() if state not in FINAL_RUN_STATES),
         failed=run_counts.get(RunState.FAILED, 0) + run_counts.get(RunState.CANCELLED, 0),
-        only_failed=row.only_failed,
     )
 
 
@@ -275,21 +266,16 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
     runs = tx.runs.load([item.run for item in occurrences if item.run is not None])
 
     def view(occurrence: OccurrenceRow) -> OccurrenceView:
-        origin = (
-            "clock"
-            if occurrence.origin == SCHEDULE_ORIGIN
-            else "manual"
-            if occurrence.origin.startswith(MANUAL_ORIGIN_PREFIX)
-            else None
-        )
+        if occurrence.origin == SCHEDULE_ORIGIN:
+            origin = "clock"
+        else:
+            origin = "manual" if occurrence.origin.startswith(MANUAL_ORIGIN_PREFIX) else f"backfill:{occurrence.origin}"
         state = runs[occurrence.run].state if occurrence.run in runs else occurrence.run_state
-        return OccurrenceView(
-            **occurrence._asdict() | {"origin": origin or f"backfill:{occurrence.origin}", "run_state": state}
-        )
+        return OccurrenceView.from_row(occurrence, origin=origin, run_state=state)
 
     return OccurrencePage(
         occurrences=build_views(occurrences, view),
-        compacted=build_views(days, lambda item: CompactedDayView(**item._asdict())),
+        compacted=build_views(days, CompactedDayView.from_row),
         next=last,
     )
 

@@ -41,7 +41,7 @@ async def fetch_full_log_page(
         raise NotFoundError(
             f"the site has no fuller log for attempt {ref.attempt} of {name} than the database has; omit --full"
         )
-    chunks = [FullLogChunkView(stream=chunk.stream, text=chunk.text) for chunk in page.chunks]
+    chunks = [FullLogChunkView.from_row(chunk) for chunk in page.chunks]
     return FullLogPageView(attempt=ref.attempt, chunks=chunks, next=page.next)
 
 

@@ -76,7 +76,7 @@ class MemberRegistry:
         update: dict[str, object] = {"gossip": member.info.status, "gossip_since": member.since}
         tag = tags.parse_worker_tag(member.info.tags.get(tags.get_worker_tag_key(worker.name), ""))
         if tag is not None and tag.instance_id == worker.instance_id:
-            update["tag"] = WorkerTagView(state=tag.state, free=tag.free, slots=tag.slots, load=tag.load)
+            update["tag"] = WorkerTagView.from_row(tag)
         return worker.model_copy(update=update)
 
 
@@ -113,26 +113,8 @@ class PoolRegistry:
     def list(self, now: datetime) -> Sequence[PoolView]:
         """Return all pools sorted by name, except those that have been silent for a long time."""
         views = [
-            _build_pool_view(report, at, now) for report, at in self._reports.values() if now - at < POOL_EXPIRES_AFTER
+            PoolView.from_row(report, name=report.pool, silent=now - at > POOL_SILENT_AFTER, last_heartbeat_at=at)
+            for report, at in self._reports.values()
+            if now - at < POOL_EXPIRES_AFTER
         ]
         return sorted(views, key=lambda pool: (pool.name, pool.host))
-
-
-def _build_pool_view(report: AutoscalerStatus, at: datetime, now: datetime) -> PoolView:
-    return PoolView(
-        name=report.pool,
-        host=report.host,
-        task_queues=report.task_queues,
-        site=report.site,
-        minimum=report.minimum,
-        maximum=report.maximum,
-        desired=report.desired,
-        running=report.running,
-        draining=report.draining,
-        reason=report.reason,
-        action=report.action,
-        action_at=report.action_at,
-        error=report.error,
-        silent=now - at > POOL_SILENT_AFTER,
-        last_heartbeat_at=at,
-    )

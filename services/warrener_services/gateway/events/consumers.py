@@ -24,7 +24,7 @@ from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import ConsumerRow, DeliveryOutcome
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.events.graph import link_source
-from warrener.events.journal import EventJournal, build_dead_letter_alert
+from warrener.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_source_topic, format_topic, get_display_name
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.schedule import validate_templated_params
@@ -64,18 +64,11 @@ def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
         rows.entries.count(MAX_RESPONSE_ITEMS, after=max(row.offset, item.since), topic=item.topic) for item in links
     )
     counts = {
-        item: rows.deliveries.count(MAX_RESPONSE_ITEMS, consumer=row.name, outcome=item)
-        for item in (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
+        item: rows.deliveries.count(MAX_RESPONSE_ITEMS, consumer=row.name, outcome=item) for item in PENDING_OUTCOMES
     }
     counts = {name: number for name, number in {**json.loads(row.counts), **counts}.items() if number}
-    return ConsumerView(
-        **{
-            **row._asdict(),
-            "name": get_display_name(row.name),
-            "rule": json.loads(row.rule),
-            "counts": counts,
-            "lag": lag,
-        }
+    return ConsumerView.from_row(
+        row, name=get_display_name(row.name), rule=json.loads(row.rule), counts=counts, lag=lag
     )
 
 
@@ -93,9 +86,8 @@ def list_deliveries(
             if "raw" in body
             else "{dataset}/{partition} v{version}".format(**body["value"]).replace("/ ", " ")
         )
-        found.append(
-            DeliveryView(**item._asdict(), event=sanitize_for_storage(text if limit == 1 else text[:_PREVIEW_CHARS]))
-        )
+        event = sanitize_for_storage(text if limit == 1 else text[:_PREVIEW_CHARS])
+        found.append(DeliveryView.from_row(item, event=event))
     return found
 
 
@@ -172,9 +164,7 @@ def remove_source(journal: EventJournal, source: str) -> None:
         ConflictError: If it still has unprocessed events or dead letters, which would be lost.
     """
     view = build_consumer_view(journal.rows, get_consumer(journal.rows, format_source_topic(source)))
-    if remaining := view.lag + sum(
-        view.counts.get(item, 0) for item in (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
-    ):
+    if remaining := view.lag + sum(view.counts.get(item, 0) for item in PENDING_OUTCOMES):
         raise ConflictError(
             f"{source} still has {remaining:,} pending or dead-lettered events; wait until they are processed, "
             "or discard the dead letters"

@@ -23,15 +23,13 @@ _MAX_LISTED_RUNS = 20
 
 def build_version_view(row: DatasetVersionRow, **extra: Json) -> PartitionView:
     """Build the API view of a data set version."""
-    return PartitionView(
-        **{**row._asdict(), "dataset": get_version_path(row), "checks": json.loads(row.checks), **extra}
-    )
+    return PartitionView.from_row(row, dataset=get_version_path(row), checks=json.loads(row.checks), **extra)
 
 
 def build_dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
     """Build the API view of a data set."""
     is_stale = row.fresh_s is not None and (row.due_at is None or row.due_at <= now)
-    return DatasetView(**row._asdict(), dataset=get_display_name(row.topic), is_stale=is_stale)
+    return DatasetView.from_row(row, dataset=get_display_name(row.topic), is_stale=is_stale)
 
 
 def get_version(rows: EventQueries, project: str, path: str, version: int | None) -> DatasetVersionRow:

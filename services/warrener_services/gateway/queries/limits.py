@@ -67,9 +67,9 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     )
     return LimitDetailView(
         **dict(view),
-        held_by=[_build_limit_task_view(item) for item in holders],
+        held_by=[LimitTaskView.from_row(item) for item in holders],
         holds=list_hold_views(tx, view.name),
-        next=[_build_limit_task_view(item) for item in tx.limits.list_tasks(uses, _MAX_LISTED_TASKS, in_flight=False)],
+        next=[LimitTaskView.from_row(item) for item in tx.limits.list_tasks(uses, _MAX_LISTED_TASKS, in_flight=False)],
     )
 
 
@@ -78,7 +78,7 @@ def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
     free = get_limit_maximum(name, tx.limits.get_maximums()) or 0
     free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
     return [
-        HoldView(**item._asdict(), granted=(free := free - item.units) >= 0)
+        HoldView.from_row(item, granted=(free := free - item.units) >= 0)
         for item in tx.limits.list_holds()
         if item.name == name
     ]
@@ -108,7 +108,3 @@ def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | 
             message += f", and it needs {units}" if units > 1 else ""
             return f"{message}; `warrener admin limits show {name}` lists the holders"
     return None
-
-
-def _build_limit_task_view(holder: LimitHolder) -> LimitTaskView:
-    return LimitTaskView(run=holder.run, task=holder.task, since=holder.since)

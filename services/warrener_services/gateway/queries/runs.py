@@ -7,7 +7,6 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import fields
 from operator import attrgetter
 from typing import TypeVar
 
@@ -132,14 +131,13 @@ def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
 
 def build_run_view(run: RunRow, *, resume_pending: bool = False) -> RunView:
     """Build the summary view of a run that is used in lists."""
-    fields = {name: getattr(run, name) for name in _RUN_FIELDS}
-    return RunView(task_count=run.tasks, resume_pending=resume_pending, **fields)
+    return RunView.from_row(run, task_count=run.tasks, resume_pending=resume_pending)
 
 
 def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None) -> RunDetailView:
     """Build the detail view of a run with all of its tasks, or with at most `max_tasks` of them.
 
-    The view's `seen` field is a digest that changes whenever the run does.
+    The view's `etag` field is a digest that changes whenever the run does.
     """
     maps = tx.maps.get_progress(run.id)
     item_count = sum(sum(counts.values()) for _, counts in maps.values())
@@ -172,10 +170,9 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
 
 
 def _build_audit_entry_view(entry: AuditEntry) -> AuditEntryView:
-    copied = {name: getattr(entry, name) for name in ("action", "at", "actor", "reason", "problem")}
     detail = _parse_stored_json(entry.detail) or {}
     ticket = detail.pop(TICKET_FIELD, None) if isinstance(detail, dict) else None
-    return AuditEntryView(detail=detail, ticket=ticket, **copied)
+    return AuditEntryView.from_row(entry, detail=detail, ticket=ticket)
 
 
 def build_task_views(
@@ -205,9 +202,8 @@ def build_task_view(
     row: TaskRow, items: tuple[int, dict[str, int]] | None = None, usage: UsageRow | None = None
 ) -> TaskView:
     """Build the summary view of a task. For a map, `items` is its size and its number of items in each state."""
-    return TaskView(
-        **{name: getattr(row, name) for name in _TASK_FIELDS},
-        task_queue=row.task_queue,
+    return TaskView.from_row(
+        row,
         items=None if items is None else MapItemsView(size=items[0], counts=items[1]),
         progress=None if usage is None else parse_progress(usage.progress),
     )
@@ -229,16 +225,13 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
         output=output,
         output_length=length if length > _MAX_INLINE_OUTPUT_CHARS else None,
         attempts=build_views(attempts, lambda item: _build_attempt_view(item, usage.get(item.attempt))),
-        stale_reports=build_views(
-            stale_reports,
-            lambda item: StaleReportView(attempt=item.attempt, worker=item.worker, reason=item.reason, at=item.at),
-        ),
+        stale_reports=build_views(stale_reports, StaleReportView.from_row),
     )
 
 
 def _build_attempt_view(row: AttemptRow, usage: UsageRow | None) -> AttemptView:
     used, progress = (None, None) if usage is None else (parse_usage(usage.usage), parse_progress(usage.progress))
-    return AttemptView(**{name: getattr(row, name) for name in _ATTEMPT_FIELDS}, usage=used, progress=progress)
+    return AttemptView.from_row(row, usage=used, progress=progress)
 
 
 def get_task_output(row: TaskRow) -> object:
@@ -273,9 +266,7 @@ def list_item_outputs(tx: Transaction, row: TaskRow) -> list[object]:
 
 def build_dead_letter_view(message: DeadLetterRow) -> DeadLetterView:
     """Build the summary view of a dead letter."""
-    return DeadLetterView(
-        size_bytes=len(message.body), **{name: getattr(message, name) for name in _DEAD_LETTER_FIELDS}
-    )
+    return DeadLetterView.from_row(message, size_bytes=len(message.body))
 
 
 def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
@@ -283,18 +274,6 @@ def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
     headers = {name: "(not shown)" if name in _SECRET_HEADERS else value for name, value in message.headers.items()}
     body = message.body[:_MAX_BODY_PREVIEW_BYTES].decode(errors="replace")
     return DeadLetterDetailView(**build_dead_letter_view(message).model_dump(), headers=headers, body=body)
-
-
-def _get_shared_fields(view: type[RunView | TaskView | AttemptView | DeadLetterView], row: type) -> tuple[str, ...]:
-    """Return the names of the fields that a view copies from a row."""
-    row_fields = {item.name for item in fields(row)}
-    return tuple(name for name in view.model_fields if name in row_fields)
-
-
-_RUN_FIELDS = _get_shared_fields(RunView, RunRow)
-_TASK_FIELDS = _get_shared_fields(TaskView, TaskRow)
-_ATTEMPT_FIELDS = _get_shared_fields(AttemptView, AttemptRow)
-_DEAD_LETTER_FIELDS = _get_shared_fields(DeadLetterView, DeadLetterRow)
 
 
 _RESULT_BATCH_SIZE = 64
@@ -320,7 +299,4 @@ def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[RunResu
 def _build_run_result(run: RunRow, task: TaskRow | None) -> RunResult:
     if task is None:  # The run ended before it had any tasks.
         return RunResult(run=run.id, state=run.state)
-    return RunResult(
-        run=run.id, state=run.state, output=get_task_output(task), cause=task.cause, message=task.message,
-        exit_code=task.exit_code,
-    )  # fmt: skip
+    return RunResult.from_row(task, state=run.state, output=get_task_output(task))

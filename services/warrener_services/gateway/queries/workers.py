@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict
 from datetime import datetime
 
 from warrener.api.admin import SuspensionView, WorkerView
@@ -38,26 +37,11 @@ def _is_table_maintained(tx: Transaction, now: datetime) -> bool:
 
 def _build_view(worker: WorkerRow, now: datetime) -> WorkerView:
     is_silent = worker.is_silent(now)
-    return WorkerView(
-        name=worker.name,
-        instance_id=worker.instance_id,
-        kind=worker.kind,
-        apps=list(worker.apps),
-        site=worker.site,
-        host=worker.host,
-        member=worker.member,
-        slots=worker.slots,
+    return WorkerView.from_row(
+        worker,
         free=0 if is_silent or worker.state == "leaving" else worker.free,
-        load=worker.load,
         state="gone" if worker.state == "leaving" else "silent" if is_silent else worker.state,
-        attempts=worker.attempts,
-        last_heartbeat_at=worker.last_heartbeat_at,
-        withheld=worker.withheld,
         limit=worker.slot_limit,
-        attributes=worker.attributes,
-        standby_hosts=list(worker.standby_hosts),
-        dedicated=list(worker.dedicated),
-        speed=worker.speed,
     )
 
 
@@ -84,11 +68,6 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
     return nodes
 
 
-def build_suspension_view(suspension: SuspensionRow) -> SuspensionView:
-    """Build the API view of a suspension."""
-    return SuspensionView(**asdict(suspension))
-
-
 def describe_planned_drain(drain: SuspensionRow, now: datetime) -> str:
     """Describe when a planned suspension of workers begins and ends."""
     return f"a drain scheduled from {format_time(drain.begins_at or drain.at, now)}{_format_drain_end(drain, now)}"
@@ -102,7 +81,7 @@ def _build_restricted_view(
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state
         note = drain.format_worker_note(_format_drain_end(drain, now))
-        return worker.model_copy(update={"state": state, "note": note, "suspension": build_suspension_view(drain)})
+        return worker.model_copy(update={"state": state, "note": note, "suspension": SuspensionView.from_row(drain)})
     if quarantine is not None and worker.state == "up":
         return _apply_quarantine(worker, quarantine, now)
     if (drain := suspensions.find_planned(keys)) is not None:

@@ -9,7 +9,14 @@ from typing import Any
 
 from fastapi import APIRouter
 
-from warrener.api.admin import AdminFileView, ApplyFileRequest, PlanView, SchedulingPolicyView, TargetsView
+from warrener.api.admin import (
+    AdminFileView,
+    ApplyFileRequest,
+    PlanView,
+    SchedulingPolicyView,
+    SuspensionView,
+    TargetsView,
+)
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmitRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
@@ -31,7 +38,6 @@ from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.plans import build_plan_view
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.queries.workers import build_suspension_view
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 
 router = APIRouter()
@@ -69,7 +75,7 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     def read(tx: Transaction) -> SchedulingPolicyView:
         shares, paused = (
             list_fair_share_views(tx, policy, now)[:MAX_PAGE_SIZE],
-            build_views(tx.suspensions.load(now).list_all(), build_suspension_view),
+            build_views(tx.suspensions.load(now).list_all(), SuspensionView.from_row),
         )
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
         broken = sorted({row.alert.subject for row in alerts if row.resolved_at is None})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
 from pydantic import Field
@@ -41,7 +41,7 @@ class ListAlertsRequest(RequestModel):
 
 @router.get("", summary="List alerts, newest first")
 async def list_alerts(request: Annotated[ListAlertsRequest, Query()], gateway: GatewayDep) -> list[AlertView]:
-    """List alerts, newest first. Resolved and acknowledged alerts are included unless `open` is set."""
+    """List alerts, newest first. Resolved and acknowledged alerts are included unless `open_only` is set."""
     filters = AlertFilter(
         open=request.open_only,
         kinds=tuple(request.kind),
@@ -113,40 +113,21 @@ def _get_alert_row(tx: Transaction, alert_id: int) -> AlertRow:
 
 def build_alert_view(row: AlertRow) -> AlertView:
     """Build the summary view of an alert."""
-    return AlertView(**_get_view_fields(row))
+    return AlertView.from_row(
+        row.alert,
+        id=row.id,
+        severity=row.alert.effective_severity,
+        at=row.at,
+        processed=row.processed_at is not None,
+        repeats=row.repeats,
+        resolved_at=row.resolved_at,
+        resolution=row.resolution or "",
+        acked_at=row.acked_at,
+        acked_by=row.acked_by or "",
+        note=row.note or "",
+    )
 
 
 def _build_alert_detail(row: AlertRow, notifications: Sequence[NotificationRow]) -> AlertDetailView:
-    views = [
-        NotificationView(
-            destination=notification.destination,
-            tries=notification.tries,
-            ended_at=notification.ended_at,
-            outcome=notification.outcome or "",
-        )
-        for notification in notifications
-    ]
-    return AlertDetailView(**_get_view_fields(row), excerpt=row.alert.excerpt, notifications=views)
-
-
-def _get_view_fields(row: AlertRow) -> dict[str, Any]:
-    alert = row.alert
-    return {
-        "id": row.id,
-        "kind": alert.kind,
-        "subject": alert.subject,
-        "severity": alert.effective_severity,
-        "site": alert.site,
-        "owner": alert.owner,
-        "text": alert.text,
-        "cause": alert.cause,
-        "suggested_command": alert.suggested_command,
-        "at": row.at,
-        "processed": row.processed_at is not None,
-        "repeats": row.repeats,
-        "resolved_at": row.resolved_at,
-        "resolution": row.resolution or "",
-        "acked_at": row.acked_at,
-        "acked_by": row.acked_by or "",
-        "note": row.note or "",
-    }
+    views = [NotificationView.from_row(item, outcome=item.outcome or "") for item in notifications]
+    return AlertDetailView.from_row(build_alert_view(row), excerpt=row.alert.excerpt, notifications=views)

@@ -33,7 +33,7 @@ async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStat
 
     def read(tx: Transaction) -> CacheStatsView:
         stats = tx.events.cache_stats.get_one(project) or CacheStatsRow(project)
-        return CacheStatsView(**stats._asdict(), keys=tx.events.results.count(MAX_INT32, project=project))
+        return CacheStatsView.from_row(stats, keys=tx.events.results.count(MAX_INT32, project=project))
 
     return await gateway.read(read)
 
@@ -44,7 +44,7 @@ async def list_cache_entries(
 ) -> list[CacheEntryView]:
     """List one page of a project's cache entries, ordered by key and starting after the key `after`."""
     rows = await gateway.read(lambda tx: tx.events.results.find(_BATCH_SIZE, after=after, project=project))
-    return [CacheEntryView(**row._asdict(), is_done=row.output is not None) for row in rows]
+    return [CacheEntryView.from_row(row, is_done=row.output is not None) for row in rows]
 
 
 @router.post("/cache/invalidations", summary="Invalidate cached results")

@@ -23,7 +23,7 @@ router = APIRouter(tags=["circuits"])
 async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
     """List the circuit breakers that are open or have recorded failures. All others are closed."""
     rows = await gateway.read(lambda tx: tx.events.circuits.find(MAX_PAGE_SIZE))
-    return [CircuitView(**row._asdict()) for row in rows]
+    return [CircuitView.from_row(row) for row in rows]
 
 
 @router.post("/circuits/{name}/open", summary="Open a circuit breaker")

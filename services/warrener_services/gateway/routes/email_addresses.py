@@ -66,13 +66,10 @@ async def set_email_address(
         old = tx.email_addresses.get_by_owners([owner]).get(owner)
         new = EmailAddressRow(owner, None if old is None else old.address, pending_address, _hash_code(code), now)
         tx.email_addresses.put(new)
-        tx.notifications.add(
-            [
-                NotificationRow(
-                    new_token(gateway.rng), *_get_group_key(new), dump_json({"code": code}), now, now, now, 0.0
-                )
-            ]
+        email = NotificationRow(
+            new_token(gateway.rng), *_get_group_key(new), dump_json({"code": code}), now, now, now, 0.0
         )
+        tx.notifications.add([email])
         return _build_views(tx, [new], now)[0]
 
     return await gateway.write(write)
@@ -128,12 +125,4 @@ def _build_views(tx: Transaction, found: Sequence[EmailAddressRow], now: datetim
     outcomes |= {
         _get_group_key(row): "expired" for row in found if row.pending_address and now > row.set_at + _CODE_TTL
     }
-    return [
-        EmailAddressView(
-            owner=row.owner,
-            address=row.address,
-            pending_address=row.pending_address,
-            outcome=outcomes.get(_get_group_key(row), ""),
-        )
-        for row in found
-    ]
+    return [EmailAddressView.from_row(row, outcome=outcomes.get(_get_group_key(row), "")) for row in found]

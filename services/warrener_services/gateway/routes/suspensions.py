@@ -18,7 +18,6 @@ from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, Suspensio
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.queries.workers import build_suspension_view
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/suspensions", tags=["suspensions"])
@@ -33,7 +32,7 @@ NameParam = Annotated[
 async def list_suspensions(gateway: GatewayDep) -> list[SuspensionView]:
     """List the drains and pauses that are active or scheduled."""
     return build_views(
-        await gateway.read(lambda tx: tx.suspensions.load(gateway.clock.now()).list_all()), build_suspension_view
+        await gateway.read(lambda tx: tx.suspensions.load(gateway.clock.now()).list_all()), SuspensionView.from_row
     )
 
 
@@ -60,7 +59,7 @@ async def suspend(
     await gateway.write(lambda tx: tx.suspensions.set(row))
     if scope not in WORKER_SCOPES:
         await asyncio.sleep(PROPAGATION_DELAY_S)
-    return build_suspension_view(row)
+    return SuspensionView.from_row(row)
 
 
 @router.delete("/{scope}/{name}", summary="End a drain or pause")
@@ -73,7 +72,7 @@ async def end_suspension(scope: SuspensionScope, name: NameParam, gateway: Gatew
     if row is None:
         raise NotFoundError(f"{scope} {format_name(name)!r} is not drained{_suggest_drain(scope, name, list(known))}")
     await gateway.write(lambda tx: tx.suspensions.delete(scope, name))
-    return build_suspension_view(row)
+    return SuspensionView.from_row(row)
 
 
 async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, name: str) -> list[str]:
