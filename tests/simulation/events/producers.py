@@ -83,7 +83,8 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
         return partial(datasets.announce, announcements, "default", gateway)
 
     retract = partial(datasets.retract, RetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
-    trigger_args = ("trigger", rng.choice([*_TRIGGERS]), ConsumerActionRequest(by="tester"), "default", gateway)
+    trigger = consumers.build_consumer_name("trigger", "default", rng.choice([*_TRIGGERS]))
+    trigger_args = (trigger, ConsumerActionRequest(by="tester"), gateway)
     await asyncio.gather(
         *(
             in_turn(*[partial(ingestion.store_events, gateway, source, [_make_event(place, n)])] * rng.choice((1, 2)))

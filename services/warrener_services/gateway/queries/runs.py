@@ -65,15 +65,19 @@ def find_run(tx: Transaction, name: str) -> RunRow:
         raise NotFoundError(f"{prefix[:40]!r} is not a valid run ID; `warrener runs` lists the runs")
     found = tx.runs.find_by_prefix(prefix, _MAX_LISTED_CANDIDATES + 1)
     if not found:
-        raise NotFoundError(
-            f"there is no run {prefix}; `warrener runs` lists the runs, "
-            "and `warrener admin archive list` the archived ones"
-        )
+        raise NotFoundError(format_run_not_found(prefix))
     if len(found) > 1:
         matches = ", ".join(f"{run.id} ({run.workflow}, {run.state})" for run in found[:_MAX_LISTED_CANDIDATES])
         matches += " and older ones" if len(found) > _MAX_LISTED_CANDIDATES else ""
         raise ConflictError(f"several run IDs start with {prefix}: {matches}; give a longer prefix")
     return found[0]
+
+
+def format_run_not_found(name: str) -> str:
+    """Return the message for a run ID or prefix that matches no run."""
+    return (
+        f"there is no run {name}; `warrener runs` lists the runs, and `warrener admin archive list` the archived ones"
+    )
 
 
 def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]:
@@ -86,12 +90,28 @@ def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]
     run = find_run(tx, prefix)
     if not run.tasks:
         raise NotFoundError(f"run {run.id} is {run.state} and has no tasks yet, because no scheduler has picked it up")
+    return run, get_task(tx, run, name)
+
+
+def get_task(tx: Transaction, run: RunRow, name: str) -> TaskRow:
+    """Return a run's task with this name. Raise `NotFoundError` if it does not exist."""
     ref = TaskRef(run.id, tx.tasks.get_numbers_by_name(run.id, [name]).get(name, -1))
-    task = tx.tasks.load([ref]).get(ref)
-    if task is None:
-        hint = suggest_name(name, (row.name for row in tx.tasks.list_for_display(run.id, _MAX_SUGGESTION_CANDIDATES)))
-        raise NotFoundError(f"run {run.id} of {run.workflow} has no task {name[:80]!r}{hint}")
-    return run, task
+    if (task := tx.tasks.load([ref]).get(ref)) is None:
+        raise _build_unknown_task_error(tx, run, name)
+    return task
+
+
+def check_task_names(tx: Transaction, run: RunRow, names: Sequence[str]) -> None:
+    """Raise `NotFoundError` unless the run has tasks with all of these names."""
+    known = tx.tasks.get_numbers_by_name(run.id, names)
+    for name in names:
+        if name not in known:
+            raise _build_unknown_task_error(tx, run, name)
+
+
+def _build_unknown_task_error(tx: Transaction, run: RunRow, name: str) -> NotFoundError:
+    hint = suggest_name(name, (row.name for row in tx.tasks.list_for_display(run.id, _MAX_SUGGESTION_CANDIDATES)))
+    return NotFoundError(f"run {run.id} of {run.workflow} has no task {name[:80]!r}{hint}")
 
 
 def find_task_with_upstream(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow, Sequence[TaskRow]]:

@@ -13,7 +13,7 @@ from warrener.config.dynamic import DYNAMIC_SETTINGS
 from warrener.config.settings import PLUGIN_SETTINGS, Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation import format_error_detail, suggest_name
-from warrener.db.rows.configuration import SettingRow
+from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/config", tags=["config"])
@@ -24,21 +24,14 @@ SettingNameParam = Annotated[str, Path(description="The name of a setting, such 
 @router.get("", summary="List the live configuration")
 async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
     """List the settings in the live configuration. For any other setting, each service uses its local value."""
-    return [
-        _build_config_view(row)
-        for row in await gateway.read(lambda tx: tx.configuration.list_all())
-        if row.value is not None
-    ]
+    rows = await gateway.read(lambda tx: tx.configuration.list_all())
+    return [ConfigValueView.from_row(row) for row in rows if row.value is not None]
 
 
 @router.put("/{name}", summary="Set a setting for all services")
 async def set_config(name: SettingNameParam, request: SetConfigRequest, gateway: GatewayDep) -> ConfigValueView:
     """Set a value in the live configuration. Services that have a Serf agent receive it within seconds."""
-    _validate_setting(name, request.value)
-    now = gateway.clock.now()
-    version = await gateway.write(lambda tx: tx.configuration.set(name, request.value, now))
-    await gateway.reload_config()
-    return ConfigValueView(name=name, value=request.value, version=version, at=now)
+    return await _store_setting(gateway, name, request.value)
 
 
 @router.delete("/{name}", summary="Remove a setting from the live configuration")
@@ -47,11 +40,15 @@ async def unset_config(name: SettingNameParam, gateway: GatewayDep) -> ConfigVal
 
     The response contains the version number of this change and an empty value.
     """
-    _validate_setting(name, None)
+    return await _store_setting(gateway, name, None)
+
+
+async def _store_setting(gateway: GatewayContext, name: str, value: str | None) -> ConfigValueView:
+    _validate_setting(name, value)
     now = gateway.clock.now()
-    version = await gateway.write(lambda tx: tx.configuration.set(name, None, now))
+    version = await gateway.write(lambda tx: tx.configuration.set(name, value, now))
     await gateway.reload_config()
-    return ConfigValueView(name=name, value="", version=version, at=now)
+    return ConfigValueView(name=name, value=value or "", version=version, at=now)
 
 
 def _validate_setting(name: str, value: str | None) -> None:
@@ -69,7 +66,3 @@ def _validate_setting(name: str, value: str | None) -> None:
             Settings.model_validate({name: value})
         except ValidationError as error:
             raise InvalidRequestError(f"{name}: {format_error_detail(error.errors(include_url=False)[0])}") from error
-
-
-def _build_config_view(row: SettingRow) -> ConfigValueView:
-    return ConfigValueView(name=row.name, value=row.value or "", version=row.version, at=row.at)

@@ -27,7 +27,13 @@ from warrener.events.journal import EventJournal
 from warrener.events.topics import format_topic, split_data_path
 from warrener.scheduling.partitions import VersionState
 from warrener.workflow.spec.data import MAX_CHECKS
-from warrener_services.gateway.queries import datasets as shown
+from warrener_services.gateway.queries.datasets import (
+    build_dataset_detail,
+    build_dataset_view,
+    build_version_view,
+    get_lineage,
+    get_version,
+)
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
 router = APIRouter(tags=["datasets"])
@@ -37,12 +43,8 @@ router = APIRouter(tags=["datasets"])
 async def announce(request: AnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep) -> list[PartitionView]:
     """Record new versions of data sets. The response is sent once they are committed."""
     announcements = [versions.Announcement(by=request.by, **dict(item)) for item in request.announcements]
-    return [
-        *map(
-            shown.build_version_view,
-            await gateway.write_journal(lambda journal: versions.announce(journal, project, announcements)),
-        )
-    ]
+    rows = await gateway.write_journal(lambda journal: versions.announce(journal, project, announcements))
+    return [build_version_view(row) for row in rows]
 
 
 @router.post("/retractions", summary="Retract a data set version")
@@ -53,10 +55,10 @@ async def retract(request: RetractionRequest, project: ProjectDep, gateway: Gate
     """
 
     def write(journal: EventJournal) -> DatasetVersionRow:
-        version = shown.get_version(journal.rows, project, request.dataset, request.version)
+        version = get_version(journal.rows, project, request.dataset, request.version)
         return versions.retract_version(journal, project, version, request.by, request.reason)
 
-    return shown.build_version_view(await gateway.write_journal(write))
+    return build_version_view(await gateway.write_journal(write))
 
 
 @router.post("/checks", summary="Record quality checks for a data set version")
@@ -67,14 +69,14 @@ async def check_dataset(request: DatasetChecksRequest, project: ProjectDep, gate
     """
 
     def write(journal: EventJournal) -> DatasetVersionRow:
-        version = shown.get_version(journal.rows, project, request.dataset, request.version)
+        version = get_version(journal.rows, project, request.dataset, request.version)
         if version.state == VersionState.RETRACTED:
             raise ConflictError(f"version {version.version} of {request.dataset} was retracted; announce a new one")
         if len({*json.loads(version.checks), *request.checks}) > MAX_CHECKS:
             raise ConflictError(f"a data set version can have at most {MAX_CHECKS} checks")
         return versions.record_checks(journal, project, version, request.checks, request.by)
 
-    return shown.build_version_view(await gateway.write_journal(write))
+    return build_version_view(await gateway.write_journal(write))
 
 
 @router.get("/datasets", summary="List data sets")
@@ -85,7 +87,7 @@ async def list_datasets(
     rows = await gateway.read(
         lambda tx: tx.events.datasets.find(MAX_PAGE_SIZE, after=format_topic("data", project, after), project=project)
     )
-    return [shown.build_dataset_view(row, gateway.clock.now()) for row in rows]
+    return [build_dataset_view(row, gateway.clock.now()) for row in rows]
 
 
 @router.get("/dataset", summary="Get a data set or partition")
@@ -109,9 +111,9 @@ async def get_dataset(
         found = rows.versions.find(
             limit, after=before, backwards=True, topic=name, **({"partition": partition} if partition else {})
         )
-        found = found if version is None else [shown.get_version(rows, project, path, version)]
-        related, truncated = shown.get_lineage(rows, found[0], lineage) if lineage and found else ([], False)
-        view = shown.build_dataset_detail(rows, project, path, found, gateway.clock.now())
+        found = found if version is None else [get_version(rows, project, path, version)]
+        related, truncated = get_lineage(rows, found[0], lineage) if lineage and found else ([], False)
+        view = build_dataset_detail(rows, project, path, found, gateway.clock.now())
         return view.model_copy(update={"lineage": related, "truncated": truncated})
 
     return await gateway.read(read)

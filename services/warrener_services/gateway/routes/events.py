@@ -4,6 +4,8 @@ The routes of `public_router` do not require the bearer token, because each requ
 token.
 """
 
+# ruff: noqa: FAST003 - `ConsumerNameDep` takes the type and the name in the path
+
 from __future__ import annotations
 
 import asyncio
@@ -45,6 +47,13 @@ router = APIRouter(tags=["events"])
 public_router = APIRouter(prefix=API_PREFIX, tags=["events"])
 
 _DECLARE_TIMEOUT_S = 5.0
+
+
+async def _get_consumer_name(consumer_type: ConsumerType, name: NameText, project: ProjectDep) -> str:
+    return consumers.build_consumer_name(consumer_type, project, name)
+
+
+ConsumerNameDep = Annotated[str, Depends(_get_consumer_name)]
 
 
 @public_router.post("/hooks/{source}", status_code=202, summary="Receive a webhook", openapi_extra={"security": []})
@@ -165,9 +174,7 @@ async def list_consumers(
 
 @router.get("/consumers/{consumer_type}/{name}/deliveries", summary="List the deliveries of a trigger or source")
 async def list_deliveries(
-    consumer_type: ConsumerType,
-    name: NameText,
-    project: ProjectDep,
+    consumer: ConsumerNameDep,
     gateway: GatewayDep,
     *,
     outcome: DeliveryOutcome | None = None,
@@ -178,59 +185,39 @@ async def list_deliveries(
 
     Deliveries are kept for 30 days. Dead letters are kept until they are replayed or discarded.
     """
-    return await gateway.read(
-        lambda tx: consumers.list_deliveries(
-            tx.events, consumers.build_consumer_name(consumer_type, project, name), outcome, before, limit
-        )
-    )
+    return await gateway.read(lambda tx: consumers.list_deliveries(tx.events, consumer, outcome, before, limit))
 
 
 @router.post("/consumers/{consumer_type}/{name}/pause", summary="Pause a trigger or source")
 async def pause_consumer(
-    consumer_type: ConsumerType,
-    name: NameText,
-    request: ConsumerActionRequest,
-    project: ProjectDep,
-    gateway: GatewayDep,
+    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Pause a trigger or source. It keeps its offset."""
-    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "pause", request)
+    return await _apply_action(gateway, consumer, "pause", request)
 
 
 @router.post("/consumers/{consumer_type}/{name}/resume", summary="Resume a trigger or source")
 async def resume_consumer(
-    consumer_type: ConsumerType,
-    name: NameText,
-    request: ConsumerActionRequest,
-    project: ProjectDep,
-    gateway: GatewayDep,
+    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Resume a paused trigger or source from its offset."""
-    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "resume", request)
+    return await _apply_action(gateway, consumer, "resume", request)
 
 
 @router.post("/consumers/{consumer_type}/{name}/replay", summary="Replay the dead letters of a trigger or source")
 async def replay_deliveries(
-    consumer_type: ConsumerType,
-    name: NameText,
-    request: ConsumerActionRequest,
-    project: ProjectDep,
-    gateway: GatewayDep,
+    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Process the dead letters of a trigger or source again, with its current rule."""
-    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "replay", request)
+    return await _apply_action(gateway, consumer, "replay", request)
 
 
 @router.post("/consumers/{consumer_type}/{name}/discard", summary="Discard the dead letters of a trigger or source")
 async def discard_deliveries(
-    consumer_type: ConsumerType,
-    name: NameText,
-    request: ConsumerActionRequest,
-    project: ProjectDep,
-    gateway: GatewayDep,
+    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Discard the dead letters of a trigger or source."""
-    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "discard", request)
+    return await _apply_action(gateway, consumer, "discard", request)
 
 
 async def _apply_action(

@@ -5,20 +5,17 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from warrener.api.runs import ApprovalRequest, RerunRequest, RunCommandRequest, RunCommandResponse, SkipTaskRequest
-from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
-from warrener.core.ids import TaskRef
+from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.validation import suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.commands import CommandAction
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.spec.params import parse_params, resolve_params
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import find_run
+from warrener_services.gateway.queries.runs import check_task_names, find_run, get_task
 from warrener_services.gateway.rescue_files import get_output_size_error
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 from warrener_services.gateway.routes.revisions import rerun_with_definition
@@ -46,7 +43,7 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
                 "workflow: cannot be combined with `skip_downstream` or `cancel`; with an edited workflow, "
                 "all downstream tasks run again and must have stopped first"
             )
-        await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), request.tasks))
+        await gateway.read(lambda tx: check_task_names(tx, find_run(tx, run), request.tasks))
         return await rerun_with_definition(gateway, run, request)
     detail: dict[str, Json] = {
         "tasks": request.tasks,
@@ -107,7 +104,7 @@ def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalReq
     Raises:
         InvalidWorkflowError: If the answer does not match the task's fields.
     """
-    row = _get_task(tx, run, request.task)
+    row = get_task(tx, run, request.task)
     if row.kind != TaskKind.APPROVE:
         if request.answer:
             raise ConflictError(f"answer: {request.task} only needs approval and has no input fields")
@@ -123,7 +120,7 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
     """
     if problem := _check_run_state(run, "skip"):
         raise ConflictError(problem)
-    row = _get_task(tx, run, request.task)
+    row = get_task(tx, run, request.task)
     if row.kind != TaskKind.APPROVE:
         return request.output
     if not isinstance(request.output, dict | None):
@@ -131,12 +128,6 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
             [f"output: {request.task} has input fields; pass a mapping of field names to values"]
         )
     return resolve_params(parse_params(get_approval_fields(row.spec), []), request.output or {}, ("output",), "field")
-
-
-def _get_task(tx: Transaction, run: RunRow, name: str) -> TaskRow:
-    _check_task_names(tx, run, [name])
-    ref = TaskRef(run.id, tx.tasks.get_numbers_by_name(run.id, [name])[name])
-    return tx.tasks.load([ref])[ref]
 
 
 def _check_output_size(output: Json, name: str) -> None:
@@ -156,7 +147,7 @@ async def _submit_command(  # noqa: PLR0917 - the parts of a run command
         run = find_run(tx, prefix)
         if problem := _check_run_state(run, action):
             raise ConflictError(problem)
-        _check_task_names(tx, run, tasks or [])
+        check_task_names(tx, run, tasks or [])
         return run
 
     return await submit_run_command(gateway, action, request, detail or {}, prepare)
@@ -177,11 +168,3 @@ def _check_run_state(run: RunRow, action: CommandAction) -> str:
     if action in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
         return f"run {run.id} is {run.state}; wait until it is running or has finished"
     return ""
-
-
-def _check_task_names(tx: Transaction, run: RunRow, names: list[str]) -> None:
-    known = tx.tasks.get_numbers_by_name(run.id, names)
-    for name in names:
-        if name not in known:
-            hint = suggest_name(name, (row.name for row in tx.tasks.list_for_display(run.id, 1_000)))
-            raise NotFoundError(f"run {run.id} of {run.workflow} has no task {name[:80]!r}{hint}")

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
 from fastapi import APIRouter, Query, Response
 from pydantic import AfterValidator, Field, PlainValidator
@@ -50,12 +50,15 @@ from warrener_services.gateway.queries.runs import (
     build_views,
     check_output_size,
     find_run,
+    format_run_not_found,
     get_task_output,
     is_resume_pending,
     list_item_outputs,
     list_run_results,
 )
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
+
+V = TypeVar("V", bound=RunView)
 
 router = APIRouter(tags=["runs"])
 
@@ -66,6 +69,9 @@ _DEBOUNCE_PER_RUN_S = 0.0001
 """The debounce time for results, per requested run. A single result is returned immediately, and many are batched."""
 _MAX_EXPLAINED_TASKS = 100
 """The maximum number of tasks that are explained for one run."""
+_WaitParam = Annotated[
+    float, Query(ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to delay the response.")
+]
 
 
 def _parse_name_value(text: Any) -> tuple[str, str]:
@@ -134,10 +140,7 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     run: RunIdParam,
     gateway: GatewayDep,
     response: Response,
-    wait_s: Annotated[
-        float,
-        Query(ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for a change."),
-    ] = 0,
+    wait_s: _WaitParam = 0,
     etag: Annotated[
         str,
         Query(
@@ -161,7 +164,8 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     """
     detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), max_tasks))
     if wait_s and detail.etag == etag:
-        detail = await _wait_for_change(gateway, detail, wait_s, max_tasks)
+        build_view = partial(build_run_detail, max_tasks=max_tasks)
+        detail = await _poll_run(gateway, detail.id, build_view, lambda view: view.etag != etag, wait_s)
     etag_header = f'"{detail.etag}"'
     # Serializing this many tasks can take seconds, which would block all other requests.
     if len(detail.tasks) > _MAX_INLINE_TASKS:
@@ -171,19 +175,22 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     return detail
 
 
-async def _wait_for_change(
-    gateway: GatewayContext, previous: RunDetailView, wait_s: float, max_tasks: int | None
-) -> RunDetailView:
+async def _poll_run(
+    gateway: GatewayContext,
+    run: str,
+    build_view: Callable[[Transaction, RunRow], V],
+    until: Callable[[V], bool],
+    wait_s: float,
+) -> V:
+    """Return a view of the run once `until` is true for it, or `wait_s` seconds have passed."""
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + wait_s
-    with gateway.run_watchers.watch(previous.id) as watcher:
+    with gateway.run_watchers.watch(run) as watcher:
         while True:
-            detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, previous.id), max_tasks))
-            remaining_s = deadline_s - clock()
-            if detail.etag != previous.etag or remaining_s <= 0 or gateway.run_watchers.closed:
-                return detail
-            await watcher.wait(remaining_s)
-            await asyncio.sleep(_DEBOUNCE_S)
+            view = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
+            if until(view) or clock() >= deadline_s or gateway.run_watchers.closed:
+                return view
+            await watcher.wait(deadline_s - clock(), debounce_s=_DEBOUNCE_S)
 
 
 @router.get("/runs/{run}/outputs", summary="Get the outputs of a run's tasks")
@@ -261,19 +268,14 @@ def _list_competing_runs(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
 async def cancel(
     run: RunIdParam,
     gateway: GatewayDep,
-    wait_s: Annotated[
-        float,
-        Query(
-            ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for the run to finish."
-        ),
-    ] = 0,
+    wait_s: _WaitParam = 0,
     reason: Annotated[
         str,
         Query(max_length=500, description="The reason for the cancellation, which is shown on the run's tasks."),
         SanitizeForStorage,
     ] = "",
 ) -> RunView:
-    """Cancel a run. The response is sent once the command is committed, unless `wait_s` is set.
+    """Cancel a run. The response is sent once the command is committed or, with `wait_s`, once the run has finished.
 
     The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks.
     """
@@ -287,8 +289,9 @@ async def cancel(
 
     row = await gateway.write(write)
     gateway.wake({row.shard})
-    view = build_run_view(row)
-    return await _wait_until_finished(gateway, view, wait_s) if wait_s else view
+    if not wait_s:
+        return build_run_view(row)
+    return await _poll_run(gateway, row.id, lambda _, run: build_run_view(run), lambda view: view.is_finished, wait_s)
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
@@ -302,7 +305,7 @@ async def cancel_many(request: BulkCancelRequest, gateway: GatewayDep) -> list[B
 
     def write(tx: Transaction) -> dict[RunId, str]:
         rows = tx.runs.load(ids)
-        missing = {run: _RUN_NOT_FOUND.format(run) for run in ids if run not in rows}
+        missing = {run: format_run_not_found(run) for run in ids if run not in rows}
         return missing | _store_cancel_commands(tx, [rows[run] for run in ids if run in rows], now, request.reason)
 
     problems = await gateway.write(write)
@@ -368,21 +371,6 @@ def _store_cancel_commands(tx: Transaction, runs: Sequence[RunRow], now: datetim
     return problems
 
 
-async def _wait_until_finished(gateway: GatewayContext, run: RunView, wait_s: float) -> RunView:
-    """Return the run once it has finished or `wait_s` seconds have passed."""
-    clock = asyncio.get_running_loop().time
-    deadline_s = clock() + wait_s
-    with gateway.run_watchers.watch(run.id) as watcher:
-        while True:
-            found = await gateway.read(lambda tx: build_run_view(find_run(tx, run.id)))
-            if found.is_finished or clock() >= deadline_s or gateway.run_watchers.closed:
-                return found
-            await watcher.wait(deadline_s - clock())
-
-
-_RUN_NOT_FOUND = (
-    "there is no run {}; `warrener runs` lists the runs, and `warrener admin archive list` the archived ones"
-)
 _FINAL_STATE_TEXT: dict[str, str] = {
     RunState.SUCCEEDED: "succeeded",
     RunState.FAILED: "failed",

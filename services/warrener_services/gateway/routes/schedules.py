@@ -5,6 +5,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from datetime import datetime
 from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path, Query
@@ -93,24 +95,14 @@ async def list_occurrences(
 @router.post("/schedules/{workflow}/pause", summary="Pause a schedule")
 async def pause_schedule(name: ScheduleNameDep, request: PauseScheduleRequest, gateway: GatewayDep) -> ScheduleView:
     """Pause a schedule, so that it starts no new runs. Its existing runs and backfills continue."""
-    now, reason = gateway.clock.now(), ": ".join(filter(None, (request.by, request.reason)))
-
-    def write(tx: Transaction) -> ScheduleRow:
-        tx.schedules.set_paused(name, deployments.get_scheduled_deployment(tx, name).paused_at or now, reason)
-        return _refresh_schedule(tx, name)
-
-    return build_schedule_view(await gateway.write(write), now)
+    now = gateway.clock.now()
+    return build_schedule_view(await gateway.write(lambda tx: _pause(tx, name, request, now)), now)
 
 
 @router.post("/schedules/{workflow}/resume", summary="Resume a schedule")
 async def resume_schedule(name: ScheduleNameDep, gateway: GatewayDep) -> ScheduleView:
     """Resume a paused schedule. Its `misfire` policy determines what happens to the occurrences that it missed."""
-
-    def write(tx: Transaction) -> ScheduleRow:
-        tx.schedules.set_paused(name, None, "")
-        return _refresh_schedule(tx, name)
-
-    return build_schedule_view(await gateway.write(write), gateway.clock.now())
+    return build_schedule_view(await gateway.write(lambda tx: _resume(tx, name)), gateway.clock.now())
 
 
 @router.post("/schedule-labels/{label}/pause", summary="Pause the schedules with a label")
@@ -118,7 +110,8 @@ async def pause_schedules(
     label: _NameParam, request: PauseScheduleRequest, project: ProjectDep, gateway: GatewayDep
 ) -> list[ScheduleView]:
     """Pause all schedules that have the label, in a single transaction."""
-    return await _set_label_paused(gateway, project, label, request, paused=True)
+    now = gateway.clock.now()
+    return await _update_labelled(gateway, project, label, lambda tx, name: _pause(tx, name, request, now))
 
 
 @router.post("/schedule-labels/{label}/resume", summary="Resume the schedules with a label")
@@ -126,22 +119,16 @@ async def resume_schedules(
     label: _NameParam, request: PauseScheduleRequest, project: ProjectDep, gateway: GatewayDep
 ) -> list[ScheduleView]:
     """Resume all schedules that have the label, in a single transaction."""
-    return await _set_label_paused(gateway, project, label, request, paused=False)
+    del request  # The body is the same as for pausing, but nothing is recorded about a resumption.
+    return await _update_labelled(gateway, project, label, _resume)
 
 
-async def _set_label_paused(
-    gateway: GatewayContext, project: str, label: str, request: PauseScheduleRequest, *, paused: bool
+async def _update_labelled(
+    gateway: GatewayContext, project: str, label: str, update: Callable[[Transaction, str], ScheduleRow]
 ) -> list[ScheduleView]:
-    now, reason = gateway.clock.now(), ": ".join(filter(None, (request.by, request.reason)))
     names = await gateway.read(lambda tx: _list_labelled_schedules(tx, project, label))
-
-    def write(tx: Transaction) -> list[ScheduleRow]:
-        for name in names:
-            since = (deployments.get_scheduled_deployment(tx, name).paused_at or now) if paused else None
-            tx.schedules.set_paused(name, since, reason if since else "")
-        return [_refresh_schedule(tx, name) for name in names]
-
-    return await asyncio.to_thread(build_views, await gateway.write(write), lambda row: build_schedule_view(row, now))
+    rows, now = await gateway.write(lambda tx: [update(tx, name) for name in names]), gateway.clock.now()
+    return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
 
 
 @router.post("/schedules/{workflow}/remove", summary="Remove a deployed workflow")
@@ -200,6 +187,17 @@ async def cancel_backfill(backfill: _NameParam, gateway: GatewayDep) -> Backfill
     """Cancel a backfill. The runs that it has already started continue."""
     await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, "cancelled"))
     return await get_backfill(backfill, gateway)
+
+
+def _pause(tx: Transaction, name: str, request: PauseScheduleRequest, now: datetime) -> ScheduleRow:
+    since = deployments.get_scheduled_deployment(tx, name).paused_at or now
+    tx.schedules.set_paused(name, since, ": ".join(filter(None, (request.by, request.reason))))
+    return _refresh_schedule(tx, name)
+
+
+def _resume(tx: Transaction, name: str) -> ScheduleRow:
+    tx.schedules.set_paused(name, None, "")
+    return _refresh_schedule(tx, name)
 
 
 def _refresh_schedule(tx: Transaction, name: str) -> ScheduleRow:

@@ -160,7 +160,7 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
             stream=stream,
             chunks=views,
             next=views[-1].start + len(views[-1].text) if views else start,
-            open=len(chunks) == limit or (number >= task.attempt and _can_produce_logs(task.state)),
+            open=len(chunks) == limit or (number >= task.attempt and task.state not in FINAL_TASK_STATES),
         )
 
     return await gateway.read(read)
@@ -191,7 +191,3 @@ def _trim_overlaps(chunks: Sequence[LogChunkRow], start: int) -> Iterator[LogChu
             at = None if chunk.at is None else chunk.at + known
             yield LogChunkView(start=chunk.start + known, text=chunk.text[known:], at=at)
             start = chunk.start + len(chunk.text)
-
-
-def _can_produce_logs(state: TaskState) -> bool:
-    return state not in FINAL_TASK_STATES
