@@ -172,7 +172,7 @@ def _check_run_quotas(
         if message := get_concurrency_rejection(tx, row, added_per_key[row.concurrency]):
             raise ConflictError(message)
         added_per_key[row.concurrency] += 1
-    if message := gateway.open_runs.try_admit(tx, submission.rows[0].owner, len(new), maximum, gateway.clock.now()):
+    if message := gateway.quotas.try_admit(tx, submission.rows[0].owner, len(new), maximum, gateway.clock.now()):
         if maximum is not None and len(new) > maximum:
             raise InvalidWorkflowError(
                 [f"the submission has {len(new):,} runs, which exceeds the owner's quota of {maximum:,}"]

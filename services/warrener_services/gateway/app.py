@@ -103,24 +103,17 @@ class ErrorResponse(BaseModel):
     problems: list[str]
 
 
-_ERROR_RESPONSES: dict[int | str, dict[str, Any]] = {
-    400: {"model": ErrorResponse, "description": "The body is not valid JSON, or the request is not valid HTTP."},
-    401: {"model": ErrorResponse, "description": "The bearer token is missing or invalid (TCP connections only)."},
-    404: {"model": ErrorResponse, "description": "The resource does not exist."},
-    408: {"model": ErrorResponse, "description": "The body did not arrive in time. The request was not processed."},
-    409: {"model": ErrorResponse, "description": "The resource's current state does not allow this request."},
-    413: {"model": ErrorResponse, "description": "The body is too large."},
-    415: {"model": ErrorResponse, "description": "The content type is not `application/json`."},
-    429: {
-        "model": ErrorResponse,
-        "description": "A rate limit or capacity limit was reached. The request was not processed; "
-        "retry after `Retry-After`.",
-    },
-    422: {"model": ErrorResponse, "description": "The input is invalid. The response lists every problem."},
-    503: {
-        "model": ErrorResponse,
-        "description": "The database or the broker is unavailable. Retry after `Retry-After`.",
-    },
+_ERROR_DESCRIPTIONS = {
+    400: "The body is not valid JSON, or the request is not valid HTTP.",
+    401: "The bearer token is missing or invalid (TCP connections only).",
+    404: "The resource does not exist.",
+    408: "The body did not arrive in time. The request was not processed.",
+    409: "The resource's current state does not allow this request.",
+    413: "The body is too large.",
+    415: "The content type is not `application/json`.",
+    422: "The input is invalid. The response lists every problem.",
+    429: "A rate limit or capacity limit was reached. The request was not processed; retry after `Retry-After`.",
+    503: "The database or the broker is unavailable. Retry after `Retry-After`.",
 }
 
 
@@ -157,7 +150,9 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         docs_url=None,  # These pages would load scripts from third-party servers.
         redoc_url=None,
         redirect_slashes=False,
-        responses=_ERROR_RESPONSES,
+        responses={
+            status: {"model": ErrorResponse, "description": text} for status, text in _ERROR_DESCRIPTIONS.items()
+        },
         generate_unique_id_function=lambda route: route.name,
     )
     app.state.gateway = gateway
@@ -188,10 +183,10 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
     # The public routers include the prefix, because the request guard matches their routes against the full path.
     app.include_router(events.public_router)
     app.include_router(code_packages.public_router)
-    app.add_exception_handler(WarrenerError, _handle_known_error)
+    app.add_exception_handler(WarrenerError, _handle_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)
-    app.add_exception_handler(Exception, _handle_unexpected_error)
+    app.add_exception_handler(Exception, _handle_error)
     open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
     return RequestGuardMiddleware(
         _SubmitFastPath(cast("AsgiApp", app), gateway), tokens=tokens, rejections=rejections, open_routes=open_routes
@@ -253,7 +248,7 @@ def build_error_response(error: Exception, path: str) -> JSONResponse:
             return _build_problem_response(500, ["internal gateway error; see the gateway's log for details"])
 
 
-async def _handle_known_error(request: Request, error: Exception) -> JSONResponse:
+async def _handle_error(request: Request, error: Exception) -> JSONResponse:
     return build_error_response(error, request.url.path)
 
 
@@ -293,7 +288,3 @@ async def _handle_http_error(request: Request, error: Exception) -> JSONResponse
         case _:
             message = str(error.detail)
     return _build_problem_response(error.status_code, [message], error.headers)
-
-
-async def _handle_unexpected_error(request: Request, error: Exception) -> JSONResponse:
-    return build_error_response(error, request.url.path)

@@ -26,6 +26,7 @@ from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.events.journal import EventJournal, open_journal
 from warrener.messages.base import encode
 from warrener.messages.control import WakeupMessage
+from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.workflow.planning.submission import RunQuotaTracker
 from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
@@ -110,7 +111,7 @@ class GatewayContext:
     """Ensures that only one code package is validated at a time, because validation loads it into memory."""
     _targets_cache: TtlCache[ActiveTargets] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
     _known_targets: ActiveTargets = NO_ACTIVE_TARGETS
-    open_runs: RunQuotaTracker = field(default_factory=RunQuotaTracker)
+    quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     _scheduling: ActivePolicy = field(default_factory=ActivePolicy)
     secrets: Path = Path("/nonexistent")
     hosts: Sequence[str] = ()
@@ -200,6 +201,13 @@ class GatewayContext:
         self.wake({EVENT_PROCESSOR_SHARD})
         return result
 
+    async def publish_control(self, topic: str, body: WakeupMessage | HeartbeatRequest) -> None:
+        """Publish a control message that may be lost. Raise `BrokerUnavailableError` if the broker is unavailable."""
+        message_id = new_token(self.rng)
+        await self.broker.publish(
+            Message(CONTROL_EXCHANGE, topic, body.KIND, encode(body), message_id, durable=False, mandatory=False)
+        )
+
     def wake(self, shards: set[int]) -> None:
         """Queue a wakeup for the leaders of these shards, without waiting. The leaders also poll, so it may be lost."""
         self._shards_to_wake |= shards
@@ -211,16 +219,11 @@ class GatewayContext:
             await self._wake_requested.wait()
             self._wake_requested.clear()
             shards, self._shards_to_wake = sorted(self._shards_to_wake), set()
-            body, self._wake_event_processor = (
-                encode(WakeupMessage(shards=shards, event_processor=self._wake_event_processor)),
-                False,
-            )
-            message = Message(
-                CONTROL_EXCHANGE, "wake", WakeupMessage.KIND, body, new_token(self.rng), durable=False, mandatory=False
-            )  # fmt: skip
+            wakeup = WakeupMessage(shards=shards, event_processor=self._wake_event_processor)
+            self._wake_event_processor = False
             try:
                 async with asyncio.timeout(_WAKE_TIMEOUT_S):
-                    await self.broker.publish(message)
+                    await self.publish_control("wake", wakeup)
             except (BrokerUnavailableError, TimeoutError) as error:
                 log.debug("cannot wake schedulers, relying on their polling", reason=str(error))
             await asyncio.sleep(_WAKE_INTERVAL_S)

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pydantic import BaseModel, ValidationError
-
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
 
@@ -19,11 +17,6 @@ class MalformedRequestError(InvalidRequestError):
     def __init__(self, problems: Sequence[str]) -> None:
         self.problems = tuple(problems)
         super().__init__("\n".join(self.problems))
-
-    @staticmethod
-    def from_validation_error(error: ValidationError, model: type[BaseModel]) -> MalformedRequestError:
-        """Build the error for a request body that failed validation against `model`."""
-        return build_request_error(error.errors(include_url=False), "body", list(model.model_fields))
 
 
 class InvalidJsonError(MalformedRequestError):

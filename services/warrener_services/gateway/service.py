@@ -16,15 +16,13 @@ from typing import Any, cast
 import structlog
 import uvicorn
 
-from warrener.broker.base import Delivery, Message
-from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_event_queue
+from warrener.broker.base import Delivery
+from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.core.errors import UnavailableError
-from warrener.core.ids import new_token
 from warrener.core.json_utils import parse_json_object
 from warrener.db.base import Transaction
 from warrener.events.journal import MAX_SUBSCRIPTIONS
 from warrener.events.topics import get_display_name
-from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
 from warrener.messages.events import EventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
@@ -116,18 +114,7 @@ async def _consume_status_updates(gateway: GatewayContext) -> None:
 
     async def request_members() -> None:
         # The gossip service replies to a heartbeat request with the full member list.
-        body, message_id = encode(HeartbeatRequest()), new_token(gateway.rng)
-        await gateway.broker.publish(
-            Message(
-                CONTROL_EXCHANGE,
-                "heartbeat-request",
-                HeartbeatRequest.KIND,
-                body,
-                message_id,
-                durable=False,
-                mandatory=False,
-            )
-        )
+        await gateway.publish_control("heartbeat-request", HeartbeatRequest())
 
     queue = get_control_queue(gateway.name, "member", "autoscaler", "demand")
     await consume_forever(

@@ -192,12 +192,6 @@ def open_listen_socket(url: str, *, token: str, trust_network: bool = False) -> 
         with open_unix_socket(path, setting=_SETTING, listener="gateway") as sock:
             yield sock
         return
-    with _open_tcp_listener(url, token=token, trust_network=trust_network) as sock:
-        yield sock
-
-
-@contextmanager
-def _open_tcp_listener(url: str, *, token: str, trust_network: bool) -> Iterator[socket.socket]:
     parse_http_address(url, setting=_SETTING)
     if not token:
         raise InvalidSettingsError(

@@ -76,11 +76,10 @@ class RequestGuardMiddleware:
         *,
         tokens: TokenAuthenticator,
         rejections: RejectionLogger,
-        admission: AdmissionController | None = None,
         open_routes: Sequence[BaseRoute] = (),
     ) -> None:
         self._app, self._tokens, self._rejections = app, tokens, rejections
-        self._admission = admission or AdmissionController()
+        self._admission = AdmissionController()
         self._open_routes = open_routes
         self._anonymous_admission = AdmissionController(
             requests=_MAX_ANONYMOUS_REQUESTS, size_bytes=_MAX_ANONYMOUS_REQUESTS * MAX_EVENT_BYTES
@@ -109,12 +108,8 @@ class RequestGuardMiddleware:
                 await self._app(scope, _replay_body(body, receive), send_response)
         except _RequestRejectedError as rejection:
             self._rejections.record(rejection.reason, _get_client_address(scope))
-            await _send_error(
-                send_response,
-                rejection.status,
-                str(rejection),
-                *([_CLOSE_HEADER] if rejection.status == _REQUEST_TIMEOUT_STATUS else []),
-            )
+            headers = [_CLOSE_HEADER] if rejection.status == _REQUEST_TIMEOUT_STATUS else []
+            await _send_error(send_response, rejection.status, str(rejection), *headers)
         except OverloadedError as error:
             self._rejections.record("gateway overloaded", _get_client_address(scope))
             retry_after = str(math.ceil(error.retry_after_s)).encode()

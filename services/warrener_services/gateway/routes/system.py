@@ -9,12 +9,8 @@ from importlib.metadata import version
 from fastapi import APIRouter, Response
 
 from warrener.api.admin import GatewayHealthView, MemberView, PoolView, WorkerView
-from warrener.broker.base import Message
-from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.errors import UnavailableError
-from warrener.core.ids import new_token
 from warrener.core.json_utils import Json
-from warrener.messages.base import encode
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.workflow.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
@@ -85,17 +81,7 @@ async def _check_broker(gateway: GatewayContext) -> str:
     try:
         async with asyncio.timeout(_PROBE_TIMEOUT_S):
             if not gateway.broker.get_error():
-                await gateway.broker.publish(
-                    Message(
-                        CONTROL_EXCHANGE,
-                        "probe",
-                        HeartbeatRequest.KIND,
-                        encode(HeartbeatRequest()),
-                        new_token(gateway.rng),
-                        durable=False,
-                        mandatory=False,
-                    )
-                )
+                await gateway.publish_control("probe", HeartbeatRequest())
     except (UnavailableError, TimeoutError) as error:
         return gateway.broker.get_error() or str(error) or "the broker did not respond in time"
     return gateway.broker.get_error()

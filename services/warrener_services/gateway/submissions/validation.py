@@ -38,7 +38,7 @@ from warrener.workflow.targets_config import (
     apply_targets,
     validate_sub_workflow_jobs,
 )
-from warrener_services.gateway.request_errors import InvalidJsonError, MalformedRequestError
+from warrener_services.gateway.request_errors import InvalidJsonError, MalformedRequestError, build_request_error
 from warrener_services.gateway.rescue_files import RescuePlan, get_reusable_outputs, plan_rescue
 
 _rng = SystemRandom()
@@ -91,7 +91,7 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
     try:
         submission = SubmitRequest.model_validate_json(body)
     except ValidationError as error:
-        raise MalformedRequestError.from_validation_error(error, SubmitRequest) from None
+        raise build_request_error(error.errors(include_url=False), "body", list(SubmitRequest.model_fields)) from None
     definition = _parse_definition(submission.workflow)
     run_requests = _list_run_requests(submission)
     planner = SubmissionPlanner(definition)
