@@ -127,10 +127,8 @@ def _update_version(
 def _recompute_freshness(journal: EventJournal, name: str) -> None:
     """Recompute a data set's age from its newest version that is still usable."""
     last = journal.rows.versions.find(_MAX_SCANNED_VERSIONS, backwards=True, topic=name)
-    row, newest_at = (
-        journal.rows.datasets.get([name])[name],
-        next((version.at for version in last if rank_version_state(version.state)), None),
-    )
+    row = journal.rows.datasets.get([name])[name]
+    newest_at = next((version.at for version in last if rank_version_state(version.state)), None)
     due_at = row.due_at and (newest_at or last[-1].at) + timedelta(seconds=row.fresh_s or 0)
     journal.rows.datasets.put(row._replace(newest_at=newest_at, due_at=due_at))
 

@@ -233,10 +233,8 @@ def _get_window_error(tx: Transaction, name: str, condition: Mapping[str, Json],
         )
     if row is None or row.deployed.rule is None or window.counts_runs or time.year not in SUPPORTED_YEARS:
         return None
-    timetable, (start, end) = (
-        load_schedule(row.deployed.rule).timetable,
-        window.get_interval(time, get_timezone(condition["zone"])),
-    )
+    timetable = load_schedule(row.deployed.rule).timetable
+    start, end = window.get_interval(time, get_timezone(condition["zone"]))
     if timetable.with_bounds(start, min(end, timetable.ends_at)).seek(start - EPSILON) or tx.occurrences.list_between(
         name, start, end, 1
     ):

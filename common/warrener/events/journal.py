@@ -118,10 +118,8 @@ def delete_expired_entries(journal: EventJournal, limit: int) -> None:
     """Delete expired entries and their deliveries. Entries that are still needed are reconsidered after a week."""
     rows, expired = journal.rows, journal.rows.entries.list_due(journal.now, limit)
     links = rows.links.list_where_in("topic", (row.topic for row in expired), role="consumes")
-    consumers, deliveries = (
-        rows.consumers.get(row.name for row in links),
-        rows.deliveries.list_where_in("offset", (row.offset for row in expired)),
-    )
+    consumers = rows.consumers.get(row.name for row in links)
+    deliveries = rows.deliveries.list_where_in("offset", (row.offset for row in expired))
     consumed_offsets: dict[str, int] = {}
     for link in links:
         consumed_offsets[link.topic] = min(

@@ -65,10 +65,8 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
         ConflictError: If a concurrency limit rejects a run.
         OverloadedError: If the owner's quota or the backlog is full.
     """
-    violations, warnings = (
-        await _find_policy_violations(gateway, submission),
-        await find_unplaceable_tasks(gateway, submission),
-    )
+    violations = await _find_policy_violations(gateway, submission)
+    warnings = await find_unplaceable_tasks(gateway, submission)
     violations += warnings if submission.strict else ()
     if submission.definition.package is not None:
         violations += await gateway.read(lambda tx: check_code_package(tx, submission.definition))

@@ -129,10 +129,8 @@ def _get_backfill_row(tx: Transaction, backfill: str) -> BackfillRow:
 def _parse_range(schedule: Schedule, request: BackfillRequest, now: datetime) -> tuple[datetime, datetime]:
     """Return the start and end of the requested range, cutting off any part that lies in the future."""
     try:
-        begins_at, ends_at = (
-            parse_datetime(request.begins, schedule.zone),
-            parse_datetime(request.ends, schedule.zone, is_end=True),
-        )
+        begins_at = parse_datetime(request.begins, schedule.zone)
+        ends_at = parse_datetime(request.ends, schedule.zone, is_end=True)
     except ValueError as error:
         raise InvalidWorkflowError([str(error)]) from None
     return begins_at, min(ends_at, now)

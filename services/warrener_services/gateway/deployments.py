@@ -253,16 +253,12 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
 
     The occurrences and the compacted days are cut off at the same time, from which the next page continues.
     """
-    occurrences, days = (
-        tx.occurrences.list_history(name, before, limit),
-        tx.occurrences.list_compacted_days(name, before, limit),
-    )
+    occurrences = tx.occurrences.list_history(name, before, limit)
+    days = tx.occurrences.list_compacted_days(name, before, limit)
     ends = [*(item.logical_time for item in occurrences[limit - 1 :]), *(item.day for item in days[limit - 1 :])]
     if (last := max(ends, default=None)) is not None:
-        occurrences, days = (
-            [item for item in occurrences if item.logical_time >= last],
-            [item for item in days if item.day >= last],
-        )
+        occurrences = [item for item in occurrences if item.logical_time >= last]
+        days = [item for item in days if item.day >= last]
     runs = tx.runs.load([item.run for item in occurrences if item.run is not None])
 
     def view(occurrence: OccurrenceRow) -> OccurrenceView:

@@ -151,10 +151,8 @@ async def _supervise_event_streams(gateway: GatewayContext) -> None:
 
 
 def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:
-    sources, subscriptions = (
-        tx.events.consumers.find(MAX_SOURCES, type="source"),
-        tx.events.subscriptions.find(MAX_SUBSCRIPTIONS),
-    )
+    sources = tx.events.consumers.find(MAX_SOURCES, type="source")
+    subscriptions = tx.events.subscriptions.find(MAX_SUBSCRIPTIONS)
     pushed = (row for row in subscriptions if parse_json_object(row.rule).keys() & {"webhook", "amqp"})
     return {
         **{row.name: partial(consume_source, gateway, get_display_name(row.name)) for row in sources},

@@ -54,11 +54,9 @@ def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: dateti
     """
     if policy.shares is None:
         return []
-    used, totals, weights = (
-        defaultdict[tuple[str, str], float](float),
-        defaultdict[str, float](float),
-        defaultdict[str, float](float),
-    )
+    used = defaultdict[tuple[str, str], float](float)
+    totals = defaultdict[str, float](float)
+    weights = defaultdict[str, float](float)
     for row in tx.limits.list_share_usage(now - min(4 * policy.shares.half_life, timedelta(days=30))):
         used[row.task_queue, row.key] += row.slot_s * compute_decay(
             (now - row.at).total_seconds(), policy.shares.half_life.total_seconds()
@@ -94,11 +92,9 @@ class PlacementExplainer:
         self._worker_rows = tx.workers.list_recent(now)
         self.workers = build_worker_views(tx, self._worker_rows, now)
         self.by_name = {worker.name: worker for worker in self.workers}
-        self.list_nodes, self.describe_candidates, self.get_mean_durations_s = (
-            cache(self._list_nodes),
-            cache(self._describe_candidates),
-            cache(self._load_mean_durations_s),
-        )
+        self.list_nodes = cache(self._list_nodes)
+        self.describe_candidates = cache(self._describe_candidates)
+        self.get_mean_durations_s = cache(self._load_mean_durations_s)
         self._attempt_ends: dict[str, list[ExpectedRelease]] = defaultdict(list)
         self._reserved = {
             name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
@@ -316,10 +312,8 @@ class PlacementExplainer:
             self._attempt_ends[name] = []
             node.free = node.free.minus(ResourceVector(self.by_name[name].withheld))
         for row in self.tx.tasks.list_by_workers(nodes):
-            node, need = (
-                nodes[row.worker or ""],
-                row.scheduling_key.need._replace(slots=row.slots),
-            )
+            node = nodes[row.worker or ""]
+            need = row.scheduling_key.need._replace(slots=row.slots)
             node.free = node.free.minus(need)
             runs_s = (self.now - (row.started_at or self.now)).total_seconds()
             self._attempt_ends[node.worker].append(

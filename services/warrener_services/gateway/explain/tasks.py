@@ -443,10 +443,8 @@ def _explain_running(
     holder = next((worker for worker in workers if worker.name == task.worker), None)
     if holder is not None and (holder.state == "gone" or now - holder.last_heartbeat_at > HEARTBEAT_OVERDUE_AFTER):
         return _explain_unreachable(task, workers, now)
-    held, progress_text = (
-        f"{task.worker} since {format_since(task.started_at, now)}",
-        progress.message.rstrip(".") if progress else "",
-    )
+    held = f"{task.worker} since {format_since(task.started_at, now)}"
+    progress_text = progress.message.rstrip(".") if progress else ""
     if progress is not None and progress.is_waiting:
         return f"It has been assigned to {held}. Status: {progress_text}."
     return f"It has been running on {held}{_format_timeout(task, attempts)}." + (

@@ -73,10 +73,8 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     now, policy = gateway.clock.now(), (await gateway.get_admin_files()).scheduling
 
     def read(tx: Transaction) -> SchedulingPolicyView:
-        shares, paused = (
-            list_fair_share_views(tx, policy, now)[:MAX_PAGE_SIZE],
-            build_views(tx.suspensions.load(now).list_all(), SuspensionView.from_row),
-        )
+        shares = list_fair_share_views(tx, policy, now)[:MAX_PAGE_SIZE]
+        paused = build_views(tx.suspensions.load(now).list_all(), SuspensionView.from_row)
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
         broken = sorted({row.alert.subject for row in alerts if row.resolved_at is None})
         return SchedulingPolicyView(

@@ -85,10 +85,8 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, request: HoldReque
 
     def write(tx: Transaction) -> HoldView:
         tx.limits.lock()
-        bounds, holds = (
-            tx.limits.get_maximums(),
-            [row for row in tx.limits.list_holds() if row.name == name or row.id == hold],
-        )
+        bounds = tx.limits.get_maximums()
+        holds = [row for row in tx.limits.list_holds() if row.name == name or row.id == hold]
         maximum = get_limit_maximum(name, bounds) if LIMIT_NAME_PATTERN.fullmatch(name) else None
         if maximum is None:
             raise NotFoundError(

@@ -180,11 +180,9 @@ class EventConsumer:
 
     def _read_next_entries(self) -> tuple[Sequence[JournalEntryRow], bool]:
         """Return the entries to replay, or else those after the consumer's offset, and whether no more remain."""
-        rows, name, limit = (
-            self._journal.rows,
-            self._row.name,
-            1 if self._row.blocked not in ("", BLOCKED_BY_LAST_RUN) else ENTRY_BATCH_SIZE,
-        )
+        rows = self._journal.rows
+        name = self._row.name
+        limit = 1 if self._row.blocked not in ("", BLOCKED_BY_LAST_RUN) else ENTRY_BATCH_SIZE
         if replayed := rows.deliveries.find(limit // 10 + 1, consumer=name, outcome=DeliveryOutcome.REPLAYED):
             entries, page_ends = rows.entries.list_where_in("offset", (item.offset for item in replayed)), [0]
             rows.deliveries.delete(
@@ -306,10 +304,9 @@ class EventConsumer:
             deadlines = (at + debounce["wait"] * SECOND, first_at + debounce["max_wait"] * SECOND) if debounce else ()
             batches.hold(key, _list_offsets(group), first_at, min(deadlines, default=None), superseded=superseded)
             return
-        offsets, size = (
-            get_batch_offsets(row) + _list_offsets(group),
-            (row.size if row else 0)
-            + sum(max(len(parsed.entry.body), parsed.cost // _COST_PER_BYTE) for parsed in group),
+        offsets = get_batch_offsets(row) + _list_offsets(group)
+        size = (row.size if row else 0) + sum(
+            max(len(parsed.entry.body), parsed.cost // _COST_PER_BYTE) for parsed in group
         )
         if len(offsets) >= batch["max"] or size >= _MAX_BATCH_BYTES:
             batches.remove(key)
@@ -368,10 +365,8 @@ class EventConsumer:
         if (free_at := self._get_next_allowed_at("throttle", now)) > now:
             self._blocked, self._retry_at = "its throttle rate limit is reached", free_at
         elif block_reason := self._actions.get_block_reason():
-            self._blocked, self._retry_at = (
-                block_reason,
-                now + (_SHORT_RETRY_DELAY if block_reason == BLOCKED_BY_LAST_RUN else SECOND),
-            )
+            self._blocked = block_reason
+            self._retry_at = now + (_SHORT_RETRY_DELAY if block_reason == BLOCKED_BY_LAST_RUN else SECOND)
         return bool(self._blocked)
 
     def _get_next_allowed_at(self, name: str, at: datetime) -> datetime:

@@ -182,11 +182,9 @@ class ConsumerActions:
             TaskFailedError: If the action cannot be applied. It then has no effect.
             InvalidWorkflowError: If the run would be invalid. No run is started then.
         """
-        journal, fields, entry_name = (
-            self._journal,
-            self._action,
-            "event" if entries[-1].version is None else "announcement",
-        )
+        journal = self._journal
+        fields = self._action
+        entry_name = "event" if entries[-1].version is None else "announcement"
         context = {
             **entries[-1].context,
             f"{entry_name}s": [entry.context[entry_name] for entry in entries],

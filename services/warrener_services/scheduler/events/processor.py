@@ -69,10 +69,8 @@ class InboxHandler:
             if journal.is_over_budget:
                 break
         self._flush_announcements()
-        old, new = (
-            {*rows.interests.list_where_in("wait", self._expected_partitions)},
-            {interest for interests in self._expected_partitions.values() for interest in interests},
-        )
+        old = {*rows.interests.list_where_in("wait", self._expected_partitions)}
+        new = {interest for interests in self._expected_partitions.values() for interest in interests}
         rows.interests.delete(old - new)
         rows.interests.put(*sorted(new - old), keep_existing=True)
         journal.changed_keys.update(
@@ -126,10 +124,8 @@ class InboxHandler:
             "conditions": dump_json(fields["conditions"]),
             "deadline_at": datetime.fromisoformat(fields["deadline_at"]),
         }
-        wait, old = (
-            WaitRow(item.subject, due_at=self._journal.now, **fields),
-            self._waits.current.get(item.subject),
-        )
+        wait = WaitRow(item.subject, due_at=self._journal.now, **fields)
+        old = self._waits.current.get(item.subject)
         if old is not None and old.conditions == wait.conditions:
             wait = wait._replace(
                 progress=dump_json([{"members": progress.get("members")} for progress in json.loads(old.progress)])

@@ -68,10 +68,8 @@ def render_conditions(awaits: Json, context: TemplateContext, run: RunRow, eval_
 
 def _render_condition(condition: Json, context: TemplateContext, run: RunRow, budget: RenderBudget) -> dict[str, Json]:
     if "workflow" in condition:
-        workflow, window = (
-            run.workflow if condition["workflow"] == SELF_WORKFLOW else condition["workflow"],
-            parse_window(condition["runs"]),
-        )
+        workflow = run.workflow if condition["workflow"] == SELF_WORKFLOW else condition["workflow"]
+        window = parse_window(condition["runs"])
         interval = (
             (_get_logical_time(run),) * 2
             if window.counts_runs
@@ -86,10 +84,8 @@ def _render_condition(condition: Json, context: TemplateContext, run: RunRow, bu
             "before_first": condition.get("before_first", "ignore" if workflow == run.workflow else "fail"),
         }
     if "dataset" in condition:
-        template, steps = (
-            compile_template(condition["dataset"]),
-            _list_partition_contexts(condition, run, context, budget),
-        )
+        template = compile_template(condition["dataset"])
+        steps = _list_partition_contexts(condition, run, context, budget)
         budget.eval_budget.consume(_PATH_COST * len(steps))
         paths = [*dict.fromkeys(_render_data_path(template, {**context, **step}, budget) for step in steps)]
         if condition.get("at_least", 0) > len(paths):

@@ -34,10 +34,8 @@ class WaitChangeSet:
 
     def save(self) -> None:
         rows, changed = self._journal.rows, [row for name, row in self.current.items() if row != self._stored.get(name)]
-        old, new = (
-            _collect_interests(self._stored[row.name] for row in changed if row.name in self._stored),
-            _collect_interests(changed),
-        )
+        old = _collect_interests(self._stored[row.name] for row in changed if row.name in self._stored)
+        new = _collect_interests(changed)
         rows.waits.put(*changed)
         rows.interests.delete(old - new)
         rows.interests.put(*sorted(new - old), keep_existing=True)
@@ -65,10 +63,10 @@ def _propagate_priority(journal: EventJournal, inheritors: Collection[str]) -> s
     Return the runs and tasks that inherit from the changed runs in turn.
     """
     rows = journal.rows
-    old, new = (
-        rows.inherited_urgencies.get(inheritors),
-        {name: InheritedUrgencyRow(name, *item) for name, item in rows.compute_inherited_urgencies(inheritors).items()},
-    )
+    old = rows.inherited_urgencies.get(inheritors)
+    new = {
+        name: InheritedUrgencyRow(name, *item) for name, item in rows.compute_inherited_urgencies(inheritors).items()
+    }
     changed = sorted(name for name in inheritors if old.get(name) != new.get(name))
     rows.inherited_urgencies.delete(name for name in changed if name not in new)
     rows.inherited_urgencies.put(*(new[name] for name in changed if name in new))

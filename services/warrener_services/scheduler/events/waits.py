@@ -102,11 +102,9 @@ def check_waits(
 
 def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: WaitRow, result: ConditionResult) -> None:
     """End a wait and wake its task."""
-    reason, message, value = (
-        result.reason or WakeReason.REJECTED,
-        to_single_line(result.message, _MAX_MESSAGE_LENGTH),
-        dump_json(result.value),
-    )
+    reason = result.reason or WakeReason.REJECTED
+    message = to_single_line(result.message, _MAX_MESSAGE_LENGTH)
+    value = dump_json(result.value)
     if len(value) > _MAX_VALUE_LENGTH:
         reason, message, value = WakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE, "null"
     journal.cost += _CHARACTER_COST * len(value)

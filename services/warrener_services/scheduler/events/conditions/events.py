@@ -41,10 +41,8 @@ def check_events(
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if `match` cannot be evaluated.
     """
-    journal, topics = (
-        check_context.journal,
-        {format_topic("event", wait.project, name): name for name in condition["event"]},
-    )
+    journal = check_context.journal
+    topics = {format_topic("event", wait.project, name): name for name in condition["event"]}
     needed, found = condition.get("first", len(topics)), [*progress.get("found", ())]
     start_offset = progress.get("start_offset", journal.offset)
     unmatched, last = progress.get("unmatched", (0, ""))
@@ -97,12 +95,10 @@ def _read_next_entries(
 
     Entries after `start_offset` arrived during the wait, so they are included regardless of their timestamps.
     """
-    rows, since, key, pages = (
-        check_context.journal.rows,
-        wait.at - condition["lookback"] * SECOND,
-        condition.get("key"),
-        [],
-    )
+    rows = check_context.journal.rows
+    since = wait.at - condition["lookback"] * SECOND
+    key = condition.get("key")
+    pages = []
     for name in (format_topic("event", wait.project, item) for item in condition["event"]):
         page_start = after or 0
         if after is None and not key:

@@ -91,10 +91,8 @@ def check_sensor(
 ) -> ConditionResult:
     """Check whether a file or URL exists and has been unchanged for long enough."""
     location = condition[condition["type"]]
-    check, display_location = (
-        SensorCheck(type=condition["type"], location=location, done_marker=condition.get("done", "")),
-        location.partition("?")[0],
-    )
+    check = SensorCheck(type=condition["type"], location=location, done_marker=condition.get("done", ""))
+    display_location = location.partition("?")[0]
     request = SensorRequest(check, TaskKind.STAGE.value, condition.get("site"), _get_host_circuit(location))
     result, pending = poll_sensor(check_context, wait, request, condition["every"] * SECOND, progress)
     if result is not None and result.state == "rejected":
@@ -160,11 +158,9 @@ def build_cancel_progress(reason: str, now: datetime) -> JsonObject:
 def _check_external_job(
     check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
 ) -> ConditionResult:
-    now, task_queue, job = (
-        check_context.journal.now,
-        task_queues.get_app_queue(condition["external_system"]),
-        f"the job {condition['id']} of {condition['external_system']}",
-    )
+    now = check_context.journal.now
+    task_queue = task_queues.get_app_queue(condition["external_system"])
+    job = f"the job {condition['id']} of {condition['external_system']}"
     until = wait.at + condition["kill_after"] * SECOND if "kill_after" in condition else None
     if "cancel_reason" not in progress and until is not None and now >= until:
         progress = build_cancel_progress(f"exceeded its timeout of {format_duration(condition['kill_after'])}", now)
