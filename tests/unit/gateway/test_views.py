@@ -1,0 +1,22 @@
+"""Tests for building the views of the REST API from rows."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+from warrener.api.tasks import LogChunkView
+from warrener.db.rows.alerts import AlertRow
+from warrener.scheduling.alerts import Alert, AlertKind
+from warrener_services.gateway.routes.alerts import build_alert_view
+
+
+def test_given_fields_override_row_and_missing_ones_have_defaults() -> None:
+    row = SimpleNamespace(start=3, text="stored", unrelated=1)
+    assert LogChunkView.from_row(row, text="given") == LogChunkView(start=3, text="given", at=None)
+
+
+def test_alert_view_has_project_of_alert() -> None:
+    alert = Alert(AlertKind.DATA_STALE, "ocean/sst", "The data set is stale.", project="ocean")
+    view = build_alert_view(AlertRow(1, alert, datetime(2026, 11, 21, tzinfo=UTC), "incident"))
+    assert (view.project, view.subject, view.severity) == ("ocean", "ocean/sst", alert.effective_severity)
