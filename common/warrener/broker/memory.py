@@ -12,7 +12,7 @@ import itertools
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Protocol, cast
+from typing import cast
 from weakref import WeakValueDictionary
 
 from warrener.broker.base import MAX_PRIORITY, Delivery, Message, QueueDeclaration, QueueLostCallback
@@ -20,18 +20,6 @@ from warrener.broker.topology import EXCHANGES
 from warrener.broker.validation import build_queue_full_error, build_unroutable_error, check_publishable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
-
-
-class Consumer(Protocol):
-    """The interface through which a `MemoryQueue` notifies its subscriptions."""
-
-    def mark_nonempty(self, queue: MemoryQueue) -> None:
-        """Record that the queue may contain a message."""
-        ...
-
-    def wake(self) -> bool:
-        """Wake one waiting `receive` call. Return whether there was one that can accept a message."""
-        ...
 
 
 class StoredMessage:
@@ -53,12 +41,8 @@ class MemoryQueue:
         self.name = queue.name
         self.owner = owner
         self.exclusive = queue.exclusive
-        self.expires = queue.expires
         self.declared = queue
-        self.max_length = queue.max_length
-        self.max_bytes = queue.max_bytes
-        self.rejects_when_full = queue.rejects_when_full
-        self.consumers: deque[Consumer] = deque()
+        self.consumers: deque[MemorySubscription] = deque()
         self._by_priority: list[deque[StoredMessage]] = [deque() for _ in range(MAX_PRIORITY + 1)]
         self._nonempty_mask = 0  # Bit p is set if there are messages of priority p.
         self._length = 0
@@ -70,43 +54,36 @@ class MemoryQueue:
 
     def is_full_for(self, message: Message) -> bool:
         """Return whether adding the message would exceed the queue's maximum length or size."""
-        too_long = self.max_length is not None and self._length >= self.max_length
-        return too_long or (self.max_bytes is not None and self._bytes + len(message.body) > self.max_bytes)
+        max_length, max_bytes = self.declared.max_length, self.declared.max_bytes
+        too_long = max_length is not None and self._length >= max_length
+        return too_long or (max_bytes is not None and self._bytes + len(message.body) > max_bytes)
 
     @property
     def expired(self) -> bool:
-        if self.expires is None or self.consumers:
+        if self.declared.expires is None or self.consumers:
             return False
-        return _get_loop_time() - self._unused_since >= self.expires.total_seconds()
+        return _get_loop_time() - self._unused_since >= self.declared.expires.total_seconds()
 
     def touch(self) -> None:
         """Restart the period after which the queue expires if it has no consumers."""
-        if self.expires is not None:
+        if self.declared.expires is not None:
             self._unused_since = _get_loop_time()
 
     def push(self, stored: StoredMessage) -> None:
         """Add a message behind all others of the same priority."""
-        priority = stored.message.priority
-        self._by_priority[priority].append(stored)
-        self._nonempty_mask |= 1 << priority
-        self._length += 1
-        self._bytes += len(stored.message.body)
-        self._notify_consumers()
+        self._by_priority[stored.message.priority].append(stored)
+        self._on_added(stored.message)
 
     def requeue(self, stored: StoredMessage) -> None:
         """Put a message back in its original position, ahead of later messages of the same priority."""
         stored.redelivered = True
-        priority = stored.message.priority
-        messages = self._by_priority[priority]
+        messages = self._by_priority[stored.message.priority]
         earlier = []
         while messages and messages[0].number < stored.number:
             earlier.append(messages.popleft())
         messages.appendleft(stored)
         messages.extendleft(reversed(earlier))
-        self._nonempty_mask |= 1 << priority
-        self._length += 1
-        self._bytes += len(stored.message.body)
-        self._notify_consumers()
+        self._on_added(stored.message)
 
     def pull(self) -> StoredMessage | None:
         """Remove and return the oldest message of the highest priority."""
@@ -130,7 +107,10 @@ class MemoryQueue:
             if consumer.wake():
                 return
 
-    def _notify_consumers(self) -> None:
+    def _on_added(self, message: Message) -> None:
+        self._nonempty_mask |= 1 << message.priority
+        self._length += 1
+        self._bytes += len(message.body)
         for consumer in self.consumers:
             consumer.mark_nonempty(self)
         self.wake()
@@ -143,7 +123,7 @@ def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[i
         QueueFullError: If a full queue rejects new messages. In that case, no queue receives the message.
     """
     for queue in queues:
-        if queue.rejects_when_full and queue.is_full_for(message):
+        if queue.declared.rejects_when_full and queue.is_full_for(message):
             raise build_queue_full_error(queue.declared)
     for queue in queues:
         while queue.is_full_for(message) and queue.pull() is not None:
@@ -250,7 +230,7 @@ def _check_same_arguments(existing: MemoryQueue, queue: QueueDeclaration, owner:
 
 def _iter_differences(existing: MemoryQueue, queue: QueueDeclaration) -> Iterable[str]:
     for name in ("exclusive", "expires", "max_length", "max_bytes", "rejects_when_full"):
-        actual, expected = getattr(existing, name), getattr(queue, name)
+        actual, expected = getattr(existing.declared, name), getattr(queue, name)
         if actual != expected:
             yield f"{name} is {actual}, wanted {expected}"
 
@@ -346,7 +326,7 @@ class MemoryBroker(AsyncCloseable):
 
     def _check_open(self) -> None:
         if self._closed:
-            raise BrokerUnavailableError("this connection to the in-process broker was closed")
+            raise BrokerUnavailableError(self.get_error())
 
     async def _yield_periodically(self) -> None:
         self._calls_since_yield += 1
@@ -431,9 +411,11 @@ class MemorySubscription:
         self._wake_other_consumers()
 
     def mark_nonempty(self, queue: MemoryQueue) -> None:
+        """Record that the queue may contain a message."""
         self._nonempty_queues[queue] = None
 
     def wake(self) -> bool:
+        """Wake one waiting `receive` call. Return whether there was one that can accept a message."""
         if self._paused or self._free_prefetch <= 0:
             return False
         while self._waiting:

@@ -58,7 +58,7 @@ def resolve_gateway_address(gateway: str | None, token: str | None) -> GatewayAd
     """
     settings = Settings.read()
     url = gateway or settings.gateway_url
-    is_distributed = bool(gateway or settings.gateway or settings.join or not settings.broker.startswith("memory:"))
+    is_distributed = bool(gateway or settings.gateway or settings.join or not settings.has_memory_broker)
     token = settings.token.partition(",")[0].strip() if token is None else token
     if url.startswith("unix:"):
         path = url.removeprefix("unix:")

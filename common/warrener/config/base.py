@@ -146,6 +146,11 @@ class CommonSettings(BaseModel):
         return Path(value).absolute() if isinstance(value, (str, Path)) else value
 
     @property
+    def has_memory_broker(self) -> bool:
+        """Whether the broker is the in-process one, which no other process can reach."""
+        return self.broker.startswith("memory:")
+
+    @property
     def store_url(self) -> str:
         return self.store or f"sqlite:///{self.state / 'warrener.db'}"
 

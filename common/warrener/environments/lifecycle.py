@@ -35,6 +35,7 @@ from warrener.fs.safe_io import (
     open_for_append,
     read_regular_file,
     sync_filesystem,
+    try_lock,
     write_atomically,
 )
 
@@ -170,9 +171,9 @@ async def hold_build_lock(directory: Path, *, on_wait: Callable[[], None]) -> As
     """
     with close_on_fork(_open_lock_file(directory)) as lock:
         try:
-            if not _try_lock(lock):
+            if not try_lock(lock):
                 on_wait()
-                while not _try_lock(lock):  # noqa: ASYNC110 - the lock may be held by another process
+                while not try_lock(lock):  # noqa: ASYNC110 - the lock may be held by another process
                     await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
             yield lock
         finally:
@@ -184,19 +185,11 @@ async def hold_build_lock(directory: Path, *, on_wait: Callable[[], None]) -> As
 def try_build_lock(directory: Path) -> Iterator[bool]:
     """Try to acquire the directory's build lock without waiting, and yield whether that succeeded."""
     with close_on_fork(_open_lock_file(directory)) as lock:
-        yield _try_lock(lock)
+        yield try_lock(lock)
 
 
 def _open_lock_file(directory: Path) -> int:
     return os.open(directory.with_name(f".{directory.name}.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _SHARED_MODE)
-
-
-def _try_lock(lock: int) -> bool:
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 UNKNOWN_RUN = RunId("0" * 16)

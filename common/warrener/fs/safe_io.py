@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import os
 import secrets
 import stat
@@ -169,6 +170,15 @@ def read_lines_limited(stream: IO[bytes], max_line_bytes: int) -> Iterator[bytes
 
 
 _close_on_fork_fds: set[int] = set()
+
+
+def try_lock(descriptor: int) -> bool:
+    """Take an exclusive lock on a file without waiting, and return whether that worked."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 @contextmanager

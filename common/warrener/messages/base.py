@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, ClassVar, TypeVar
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints, ValidationError
@@ -89,6 +90,7 @@ class AttemptModel(MessageModel):
 
 
 B = TypeVar("B", bound=MessageBody)
+T = TypeVar("T")
 
 
 def encode(body: MessageBody) -> bytes:
@@ -137,3 +139,20 @@ def _format_unknown_kind(kind: str, expected: tuple[type[MessageBody], ...]) -> 
             "then replay the message"
         )
     return f"unexpected message kind {kind or '(none)'}; expected {', '.join(sorted(known.values()))}"
+
+
+def split_into_batches(
+    items: Iterable[T], get_size: Callable[[T], int], *, max_items: int, max_size: int
+) -> Iterator[list[T]]:
+    """Split items into non-empty batches that each fit into a message. An oversized item gets a batch of its own."""
+    batch: list[T] = []
+    batch_size = 0
+    for item in items:
+        size = get_size(item)
+        if batch and (len(batch) == max_items or batch_size + size > max_size):
+            yield batch
+            batch, batch_size = [], 0
+        batch.append(item)
+        batch_size += size
+    if batch:
+        yield batch

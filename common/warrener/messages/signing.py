@@ -27,7 +27,6 @@ from pathlib import Path
 from typing import TypeVar
 
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from warrener.config.secret_files import is_readable_by_others
@@ -96,8 +95,8 @@ class DispatchSigner:
 
     def __init__(self, private: Ed25519PrivateKey) -> None:
         self._private = private
-        public = private.public_key().public_bytes_raw()
-        self.kid = hashlib.blake2b(public, digest_size=8).hexdigest()
+        self.public_key = private.public_key().public_bytes_raw()
+        self.kid = hashlib.blake2b(self.public_key, digest_size=8).hexdigest()
         """The key ID, with which a receiver that has several keys can select the right one."""
 
     def sign(self, body: bytes) -> str:
@@ -147,16 +146,13 @@ def create_keys(directory: Path) -> None:
     _write_if_missing(directory / "claims.key", secrets.token_hex(32).encode())
     _write_if_missing(directory / "gossip.key", secrets.token_hex(32).encode())
     _write_if_missing(directory / "dispatch.key", private.private_bytes_raw().hex().encode())
-    signer = _load_signer(directory)
-    # the class is defined in this module
-    public = signer._private.public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)  # noqa: SLF001
-    _write_if_missing(directory / "dispatch.pub", public.hex().encode())
+    _write_if_missing(directory / "dispatch.pub", read_signer(directory).public_key.hex().encode())
 
 
 def read_keys(directory: Path) -> SchedulerKeys:
     """Read a scheduler's keys. A missing or invalid file raises `InvalidSettingsError` with advice on fixing it."""
     return SchedulerKeys(
-        read_submit_key(directory), ClaimKey(_read_secret(directory / "claims.key")), _load_signer(directory)
+        read_submit_key(directory), ClaimKey(_read_secret(directory / "claims.key")), read_signer(directory)
     )
 
 
@@ -175,16 +171,12 @@ def read_signer(directory: Path) -> DispatchSigner:
 
     A missing or invalid file raises `InvalidSettingsError`.
     """
-    return _load_signer(directory)
+    return DispatchSigner(Ed25519PrivateKey.from_private_bytes(_read_secret(directory / "dispatch.key")))
 
 
 def read_gossip_key(path: Path) -> bytes:
     """Read the key that encrypts gossip. A missing or invalid file raises `InvalidSettingsError`."""
     return _read_secret(path)
-
-
-def _load_signer(directory: Path) -> DispatchSigner:
-    return DispatchSigner(Ed25519PrivateKey.from_private_bytes(_read_secret(directory / "dispatch.key")))
 
 
 def _write_if_missing(path: Path, content: bytes) -> None:

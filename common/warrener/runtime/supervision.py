@@ -1,31 +1,13 @@
-"""Restarts the components of a service after unexpected errors.
-
-A loop that continues after errors must check for a hidden cancellation. Until Python 3.13, if a task in an
-`asyncio.TaskGroup` fails while the enclosing task is being cancelled, the group raises only the failure. The loop would
-then run forever. `count_cancellations` and `raise_if_cancelled` detect this case.
-"""
+"""Restarts the components of a service after unexpected errors."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 import structlog
 
 from warrener.core.backoff import Backoff
-
-
-def count_cancellations() -> int:
-    """Return the number of pending cancellation requests for the current task."""
-    task = asyncio.current_task()
-    return 0 if task is None else task.cancelling()
-
-
-def raise_if_cancelled(before: int) -> None:
-    """Raise `CancelledError` if the current task has more than `before` pending cancellation requests."""
-    if count_cancellations() > before:
-        raise asyncio.CancelledError
-
+from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 
 log = structlog.get_logger(__name__)
 

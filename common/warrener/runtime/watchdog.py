@@ -22,6 +22,7 @@ import structlog
 from warrener.broker.base import Broker, Delivery, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
+from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
 from warrener.membership.base import Membership
@@ -170,14 +171,14 @@ async def monitor_service(
         InvalidSettingsError: If `WARRENER_HEALTH` cannot be used.
         BrokerUnavailableError: If the service should be restarted. The body of the context is cancelled first.
     """
-    watchdog = None if settings.broker.startswith("memory:") else BrokerWatchdog(broker, name, SystemRandom())
+    watchdog = None if settings.has_memory_broker else BrokerWatchdog(broker, name, SystemRandom())
     checks = {**_build_health_checks(broker, watchdog, store, membership), **(extra_checks or {})}
     optional = frozenset() if requires_membership else frozenset({"gossip"})
     with open_health_socket(settings, name) as sock:
         health = HealthChecker(
             service, name, checks, optional=optional, probe_age_s=watchdog.get_probe_age_s if watchdog else lambda: None
         )
-        try:
+        with unwrap_single_error():
             async with asyncio.TaskGroup() as tasks:
                 background = []
                 if sock is not None:
@@ -189,11 +190,6 @@ async def monitor_service(
                 finally:
                     for task in background:
                         task.cancel()
-        except BaseExceptionGroup as group:
-            if len(group.exceptions) == 1:
-                # Unwrap a single error, so that the task group is invisible to the caller.
-                raise group.exceptions[0] from None
-            raise
 
 
 async def _run_watchdog(watchdog: BrokerWatchdog, service: str, settings: Settings) -> None:

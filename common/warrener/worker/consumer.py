@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 import structlog
 
@@ -17,6 +16,7 @@ from warrener.broker import topology
 from warrener.broker.base import Broker, Delivery, Subscription
 from warrener.broker.topology import CLAIM_HEADER
 from warrener.core.backoff import compute_backoff_s
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, InvalidMessageError
 from warrener.core.ids import get_run_shard
 from warrener.core.kinds import TaskKind
@@ -183,10 +183,7 @@ class DispatchConsumer:
         if self._slots.has_capacity.is_set():
             return
         timeout_s = _CALL_SLOT_WAIT_S if self._identity.kind is TaskKind.CALL else _CLAIMED_SLOT_WAIT_S
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._slots.has_capacity.wait()
-        except TimeoutError:
+        if not await wait_for_event(self._slots.has_capacity, timeout_s):
             need = self._slots.next_required
             await self._pause("full")
             await self._wait_for_slots(need)
@@ -199,9 +196,7 @@ class DispatchConsumer:
         limited, because another worker may take it and the next dispatch may need fewer slots.
         """
         self._slots.expect(need)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_MULTI_SLOT_WAIT_S):
-                await self._slots.has_capacity.wait()
+        await wait_for_event(self._slots.has_capacity, _MULTI_SLOT_WAIT_S)
         self._slots.expect(1)
         await self._slots.has_capacity.wait()
 
@@ -213,9 +208,7 @@ class DispatchConsumer:
         delay_s = compute_backoff_s(
             self._unanswered_count, self._instance.rng, initial_s=_INITIAL_BACKOFF_S, max_s=_MAX_BACKOFF_S
         )
-        with suppress(TimeoutError):
-            async with asyncio.timeout(delay_s):
-                await self._wakeup.wait()
+        await wait_for_event(self._wakeup, delay_s)
         self._backing_off = False
         await self._resume("silence")
 

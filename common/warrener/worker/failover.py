@@ -26,6 +26,7 @@ import structlog
 from pydantic import Field, ValidationError
 
 from warrener.core.clock import Clock
+from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import FencedError
 from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import InstanceId
@@ -135,7 +136,7 @@ class FailoverCoordinator:
             FencedError: If another worker takes over. `on_lost` is called and the body is cancelled first.
         """
         await self._wait_as_standby()
-        try:
+        with unwrap_single_error():
             async with asyncio.TaskGroup() as tasks:
                 renewal = tasks.create_task(self._renew_periodically(on_lost))
                 try:
@@ -143,10 +144,6 @@ class FailoverCoordinator:
                 finally:
                     renewal.cancel()
                     await self._release()
-        except BaseExceptionGroup as group:
-            if len(group.exceptions) == 1:
-                raise group.exceptions[0] from None
-            raise
 
     async def _wait_as_standby(self) -> None:
         """Wait until the active role is free, and acquire it."""

@@ -18,6 +18,7 @@ from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message
 from warrener.broker.topology import DEAD_LETTER_EXCHANGE
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
+from warrener.core.concurrency import RECANCEL_INTERVAL_S
 from warrener.core.errors import BrokerUnavailableError, UnroutableError
 from warrener.core.ids import new_token
 from warrener.messages.base import MessageBody, encode
@@ -147,9 +148,6 @@ class WorkerPublisher:
 
 DEFAULT_LEASE_S = 30.0
 
-_RECANCEL_INTERVAL_S = 7.0
-"""How often to cancel remaining tasks again. Before Python 3.12, `asyncio.wait_for` may swallow a cancellation."""
-
 
 @dataclass(frozen=True, slots=True)
 class WorkerDependencies:
@@ -231,5 +229,5 @@ class WorkerInstance:
         while self._tasks:
             for task in self._tasks:
                 task.cancel()
-            await asyncio.wait(self._tasks, timeout=_RECANCEL_INTERVAL_S)
+            await asyncio.wait(self._tasks, timeout=RECANCEL_INTERVAL_S)
             self._tasks = {task for task in self._tasks if not task.done()}

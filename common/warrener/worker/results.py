@@ -13,7 +13,7 @@ from typing import NamedTuple
 from pydantic_core import from_json
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.field_types import MAX_INT32
+from warrener.core.field_types import MAX_INT32, sanitize_for_storage
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.kinds import MAX_OUTPUT_BYTES
@@ -106,7 +106,7 @@ def _find_duplicate_json_keys(output: object) -> str:
 
 def build_failure(cause: FailureCause, message: str, seconds: float, exit_code: int | None = None) -> AttemptResult:
     """Return a failed result. The user-facing message is sanitized and truncated."""
-    text = sanitize_text(message)[:MAX_MESSAGE_CHARS]
+    text = sanitize_for_storage(message)[:MAX_MESSAGE_CHARS]
     if type(exit_code) is not int or abs(exit_code) > MAX_INT32:
         exit_code = None  # No operating system produces such an exit code.
     return AttemptResult(
@@ -228,11 +228,6 @@ def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> Attemp
     return result._replace(
         message=message, size_bytes=result.size_bytes + 6 * max(0, len(message) - len(result.message))
     )
-
-
-def sanitize_text(text: str) -> str:
-    """Replace NUL characters and lone surrogates, which UTF-8 JSON or a database would reject."""
-    return text.replace("\0", "\N{REPLACEMENT CHARACTER}").encode("utf-8", "replace").decode()
 
 
 def _format_output_too_large(size: int) -> str:

@@ -15,7 +15,6 @@ import structlog
 
 from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
-from warrener.config.base import CommonSettings
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings, SiteSettings, WorkerSettings
 from warrener.core import task_queues
@@ -219,15 +218,11 @@ def _build_worker_config(settings: Settings, max_slots: int, *, is_remote: bool 
 
 
 def _build_load_thresholds(settings: WorkerSettings, max_slots: int) -> LoadThresholds:
-    min_slots = int(is_single_process(settings)) if settings.load_throttle else max_slots
+    # With an in-process broker, no other host could take over the work.
+    min_slots = int(settings.has_memory_broker) if settings.load_throttle else max_slots
     return LoadThresholds(
         settings.load_low, settings.load_high, settings.free_memory_low, settings.free_memory_critical, min_slots
     )
-
-
-def is_single_process(settings: CommonSettings) -> bool:
-    """Return whether all services run in this process, so that no other host could take over work."""
-    return settings.broker.startswith("memory:")
 
 
 def get_host_load() -> float:

@@ -25,6 +25,7 @@ from warrener.client.sync_client import Client, Run
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation import describe_value, format_name, suggest_name
+from warrener.messages.base import split_into_batches
 from warrener.workflow.loader import parse_plain_scalar, parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
@@ -229,16 +230,13 @@ class ParameterSweep:
         return []
 
     def _build_batches(self, batch_size: int) -> Iterator[list[RunRequest]]:
-        batch: list[RunRequest] = []
-        characters = 0
-        for row in self._read_rows():
-            characters += len(dump_json(row.params))
-            if batch and (len(batch) == batch_size or characters > _MAX_BATCH_CHARS):
-                yield batch
-                batch, characters = [], len(dump_json(row.params))
-            batch.append(self.run.model_copy(update={"params": row.params, "key": self._build_run_key(row.params)}))
-        if batch:
-            yield batch
+        runs = (
+            self.run.model_copy(update={"params": row.params, "key": self._build_run_key(row.params)})
+            for row in self._read_rows()
+        )
+        return split_into_batches(
+            runs, lambda run: len(dump_json(run.params)), max_items=batch_size, max_size=_MAX_BATCH_CHARS
+        )
 
     def _build_run_key(self, params: Mapping[str, Json]) -> str:
         """Derive a run's key from its workflow, parameters and logical time, so that identical rows give one run."""

@@ -79,7 +79,7 @@ async def open_load_clients(settings: Settings, owner: str, rng: Random) -> Asyn
     """Yield the load clients for this installation by name. An in-process broker cannot be reached, so it has none."""
     async with AsyncClient(settings.listen_url) as rest:
         found: dict[str, LoadClient] = {"gateway": RestLoadClient(rest, owner)}
-        if settings.broker.startswith("memory:"):
+        if settings.has_memory_broker:
             yield found
             return
         async with (

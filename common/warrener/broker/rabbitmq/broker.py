@@ -17,7 +17,7 @@ from aiormq.exceptions import ChannelNotFoundEntity
 
 from warrener.broker.base import Message, QueueDeclaration, QueueLostCallback
 from warrener.broker.rabbitmq.connection import ReconnectingConnection, ResourceAlarm, parse_broker_url
-from warrener.broker.rabbitmq.errors import cancel_and_wait, describe_error, translate_errors
+from warrener.broker.rabbitmq.errors import describe_channel_closure, describe_error, translate_errors
 from warrener.broker.rabbitmq.frames import AmqpConnection
 from warrener.broker.rabbitmq.publisher import ConfirmPublisher, MessageNackedError, MessageReturnedError
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
@@ -31,6 +31,7 @@ from warrener.broker.rabbitmq.topology import (
 from warrener.broker.topology import REJECT_WHEN_FULL_QUEUES
 from warrener.broker.validation import build_nack_error, build_unroutable_error, check_publishable, is_publishable
 from warrener.core.closeable import AsyncCloseable
+from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import BrokerUnavailableError
 
 _REBIND_INTERVAL_S = 3.0
@@ -226,7 +227,7 @@ class RabbitMQBroker(AsyncCloseable):
         self._alarm.watch(connection)
         # The broker closes the channel if an exchange has been deleted. Reconnecting declares the exchange again.
         channel.closing.add_done_callback(
-            lambda closing: self._publish_connection.reconnect(_describe_close_reason(closing))
+            lambda closing: self._publish_connection.reconnect(describe_channel_closure(closing))
         )
         return ConfirmPublisher(connection, channel)
 
@@ -248,8 +249,3 @@ class RabbitMQBroker(AsyncCloseable):
 async def _prepare_consuming(connection: AmqpConnection) -> AmqpConnection:
     await declare_exchanges(connection)
     return connection
-
-
-def _describe_close_reason(closing: asyncio.Future[None]) -> str:
-    error = None if closing.cancelled() else closing.exception()
-    return describe_error(error) if error else "the channel for publishing was closed"

@@ -29,9 +29,10 @@ from aio_pika.connection import make_url
 from aiormq import spec
 from yarl import URL
 
-from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error, raise_if_cancelled
+from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error
 from warrener.broker.rabbitmq.frames import AmqpConnection, install_lenient_decoders
 from warrener.core.backoff import compute_backoff_s
+from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 from warrener.core.errors import BrokerBlockedError, BrokerUnavailableError, InvalidSettingsError
 
 _URL_FORMAT_HINT = (
@@ -163,11 +164,10 @@ class ReconnectingConnection(Generic[T]):
             try:
                 await self._run_connection()
             except asyncio.CancelledError as error:
-                if _is_task_cancelled():
+                if count_cancellations():
                     raise
-                self._on_disconnected(
-                    describe_error(error)
-                )  # aiormq cancels its own pending calls when a connection breaks.
+                # aiormq cancels its own pending calls when a connection breaks.
+                self._on_disconnected(describe_error(error))
             except (BrokerUnavailableError, *AMQP_ERRORS) as error:
                 self._on_disconnected(describe_error(error))
             except Exception as error:  # An unexpected error must not stop the reconnection loop.
@@ -235,11 +235,6 @@ async def _close_connection(connection: AmqpConnection) -> None:
     with suppress(*AMQP_ERRORS):
         async with asyncio.timeout(_CLOSE_TIMEOUT_S):
             await connection.close()
-
-
-def _is_task_cancelled() -> bool:
-    task = asyncio.current_task()
-    return task is None or task.cancelling() > 0
 
 
 _ALARM_NAMES = {

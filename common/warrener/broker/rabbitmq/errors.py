@@ -1,10 +1,4 @@
-"""Translate AMQP library errors into readable messages without passwords, and cancel tasks reliably.
-
-One cancellation is not always enough to stop a task that is waiting inside the AMQP library. The library uses
-`asyncio.wait_for`, which before Python 3.12 can swallow a cancellation that arrives in the same event loop iteration as
-the result (https://github.com/python/cpython/issues/86296). The task then keeps running, and a caller that awaits it
-hangs. `cancel_and_wait` and `raise_if_cancelled` work around this.
-"""
+"""Translate AMQP library errors into readable messages without passwords."""
 
 from __future__ import annotations
 
@@ -21,6 +15,7 @@ from aiormq.exceptions import (
     ProbableAuthenticationError,
 )
 
+from warrener.core.concurrency import count_cancellations
 from warrener.core.errors import BrokerUnavailableError, explain_connection_error
 
 # aiormq logs every connection attempt during an outage. Warrener logs one line per outage instead.
@@ -37,12 +32,11 @@ def translate_errors(operation: str) -> Iterator[None]:
     When a connection breaks, a pending call can raise `CancelledError` even though the calling task was not cancelled.
     Such an error is converted too. A real cancellation propagates unchanged.
     """
-    task = asyncio.current_task()
-    cancel_count = task.cancelling() if task is not None else 0
+    cancel_count = count_cancellations()
     try:
         yield
     except asyncio.CancelledError as error:
-        if task is None or task.cancelling() > cancel_count:
+        if count_cancellations() > cancel_count:
             raise
         raise BrokerUnavailableError(f"{operation}: the connection was lost") from error
     except AMQP_ERRORS as error:
@@ -76,20 +70,7 @@ def _get_error_text(error: BaseException) -> str:
     return " ".join(parts) or type(error).__name__
 
 
-_RECANCEL_INTERVAL_S = 7.0
-"""Longer than a task's cleanup can take, because the cleanup itself must not be cancelled."""
-
-
-async def cancel_and_wait(*tasks: asyncio.Task[None], retry_interval_s: float = _RECANCEL_INTERVAL_S) -> None:
-    """Cancel the tasks repeatedly until all of them have finished."""
-    while pending := [task for task in tasks if not task.done()]:
-        for task in pending:
-            task.cancel()
-        await asyncio.wait(pending, timeout=retry_interval_s)
-
-
-def raise_if_cancelled() -> None:
-    """Raise `CancelledError` if the current task was cancelled but the cancellation was swallowed."""
-    task = asyncio.current_task()
-    if task is not None and task.cancelling() > 0:
-        raise asyncio.CancelledError
+def describe_channel_closure(closing: asyncio.Future[None]) -> str:
+    """Return why the channel for publishing was closed, given its completed `closing` future."""
+    error = None if closing.cancelled() else closing.exception()
+    return describe_error(error) if error else "the channel for publishing was closed"

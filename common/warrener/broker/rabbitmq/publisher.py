@@ -19,7 +19,7 @@ from aiormq.exceptions import ChannelInvalidStateError
 from pamqp.frame import marshal
 
 from warrener.broker.base import Message
-from warrener.broker.rabbitmq.errors import describe_error
+from warrener.broker.rabbitmq.errors import describe_channel_closure
 from warrener.broker.rabbitmq.frames import AmqpConnection, ChannelFrameHandler, IncomingMessage, encode_content_frames
 
 
@@ -111,8 +111,7 @@ class ConfirmPublisher:
             _resolve_future(confirmed, None if acked else MessageNackedError())
 
     def _on_channel_closed(self, closing: asyncio.Future[None]) -> None:
-        error = None if closing.cancelled() else closing.exception()
-        reason = describe_error(error) if error else "the channel for publishing was closed"
+        reason = describe_channel_closure(closing)
         for confirmed, _ in self._unconfirmed.values():
             _resolve_future(confirmed, ConnectionResetError(reason))
 

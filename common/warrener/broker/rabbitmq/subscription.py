@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from typing import NamedTuple
 
 import structlog
 from aiormq import spec
@@ -15,16 +16,11 @@ from aiormq.channel import Channel
 
 from warrener.broker.base import Delivery, QueueDeclaration, QueueLostCallback
 from warrener.broker.rabbitmq.connection import ReconnectingConnection
-from warrener.broker.rabbitmq.errors import (
-    AMQP_ERRORS,
-    cancel_and_wait,
-    describe_error,
-    raise_if_cancelled,
-    translate_errors,
-)
+from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error, translate_errors
 from warrener.broker.rabbitmq.frames import AmqpConnection, ChannelFrameHandler, IncomingMessage
 from warrener.broker.rabbitmq.topology import declare_queues, find_missing_queues, open_channel
 from warrener.core.backoff import Backoff
+from warrener.core.concurrency import cancel_and_wait, count_cancellations, raise_if_cancelled, wait_for_event
 from warrener.core.errors import BrokerUnavailableError
 
 _TIMEOUT_PER_QUEUE_S = 0.5
@@ -152,8 +148,7 @@ class AmqpSubscription:
             try:
                 await self._run_channel(connection)
             except asyncio.CancelledError:
-                task = asyncio.current_task()
-                if task is None or task.cancelling():
+                if count_cancellations():
                     raise
                 # Otherwise, the library cancelled its own pending calls because the connection broke.
             except (BrokerUnavailableError, *AMQP_ERRORS) as error:
@@ -220,7 +215,7 @@ class AmqpSubscription:
         are not being delivered.
         """
         stalled_checks = 0
-        while not await self._wait_for_failure():
+        while not await wait_for_event(self._broken, _HEALTH_CHECK_INTERVAL_S):
             before = self._delivery_count
             async with asyncio.timeout(self._declare_timeout_s):
                 waiting = sum([await _count_messages(channel, name) for name in self._queues])
@@ -230,14 +225,6 @@ class AmqpSubscription:
                 raise BrokerUnavailableError(
                     f"{waiting} messages are queued but none is being delivered; resubscribing"
                 )
-
-    async def _wait_for_failure(self) -> bool:
-        try:
-            async with asyncio.timeout(_HEALTH_CHECK_INTERVAL_S):
-                await self._broken.wait()
-        except TimeoutError:
-            return False
-        return True
 
     async def _close_channel(self, channel: Channel) -> None:
         """Close the channel, which requeues its unacknowledged deliveries.
@@ -337,14 +324,11 @@ async def _ignore_delivery(message: DeliveredMessage) -> None:
     """Serve as the consumer callback that the library requires. Deliveries arrive through the frame handler instead."""
 
 
-class _DeliveryTag:
+class _DeliveryTag(NamedTuple):
     """A delivery tag together with the only channel on which it is valid."""
 
-    __slots__ = ("channel", "number")
-
-    def __init__(self, channel: AbstractChannel | None, number: int) -> None:
-        self.channel = channel
-        self.number = number
+    channel: AbstractChannel | None
+    number: int
 
 
 async def _ack_or_nack(channel: Channel, number: int, *, multiple: bool, requeue: bool) -> None:

@@ -105,10 +105,8 @@ async def find_missing_queues(connection: AbstractConnection, queues: Iterable[Q
     missing: list[str] = []
     remaining = deque(queue.name for queue in queues if not queue.exclusive)
     while remaining:
-        async with _open_temporary_channel(
-            connection
-            # The broker closes the channel at each missing queue, so a new channel is needed for the remaining ones.
-        ) as channel:
+        # The broker closes the channel at each missing queue, so a new channel is needed for the remaining ones.
+        async with _open_temporary_channel(connection) as channel:
             try:
                 while remaining:
                     await channel.queue_declare(remaining[0], passive=True)

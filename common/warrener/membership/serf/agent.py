@@ -31,6 +31,7 @@ import structlog
 
 from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
 from warrener.membership.serf.agent_config import (
@@ -219,9 +220,7 @@ async def run_agent(
     with agent.directory.lock():
         running = asyncio.create_task(agent.run(), name="the Serf agent")
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_READY_TIMEOUT_S):
-                    await agent.ready.wait()
+            await wait_for_event(agent.ready, _READY_TIMEOUT_S)
             yield agent
         finally:
             running.cancel()

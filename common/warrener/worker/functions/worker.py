@@ -195,7 +195,7 @@ class Worker:
 
     def _require_external_broker(self, settings: Settings) -> Settings:
         """Reject an in-process broker, because no other service could reach the worker through it."""
-        if settings.broker.startswith("memory:") and not settings.join:
+        if settings.has_memory_broker and not settings.join:
             module = Path(sys.argv[0]).stem if self.module == "__main__" else self.module
             raise InvalidSettingsError(
                 "WARRENER_BROKER is not set, and a standalone worker needs a broker: set it to "

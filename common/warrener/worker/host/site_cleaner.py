@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import fcntl
 import os
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
@@ -25,7 +24,7 @@ from warrener.broker.base import Broker, Delivery
 from warrener.core.errors import ForgedMessageError, InvalidMessageError, UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_token
 from warrener.fs.retention import Cleaner, CleanerFactory, Removal, get_default_retention, select_removals
-from warrener.fs.safe_io import close_on_fork, get_filesystem_time_s
+from warrener.fs.safe_io import close_on_fork, get_filesystem_time_s, try_lock
 from warrener.fs.site import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.maintenance.site_cleanup import CleanupStoppedError, SiteCleaner
@@ -212,9 +211,7 @@ def _try_cleanup_lock(root: Path, min_interval_s: float) -> Iterator[bool]:
     """Yield whether this worker may clean the site: no other worker is doing so, or did within `min_interval_s`."""
     opened = os.open(root / "cleaning.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     with close_on_fork(opened) as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(lock):
             yield False
             return
         last = os.fstat(lock)

@@ -13,7 +13,6 @@ attempts of an earlier instance have ended.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -23,7 +22,7 @@ import psutil
 import structlog
 
 from warrener.core.ids import AttemptRef
-from warrener.fs.safe_io import close_on_fork
+from warrener.fs.safe_io import close_on_fork, try_lock
 from warrener.messages.heartbeats import EndedInstance
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.journal import AttemptJournal
@@ -109,7 +108,7 @@ async def hold_instance_lock(directory: Path, name: str) -> AsyncIterator[None]:
     """Lock a worker's name through a file in its spool directory, waiting while another process holds it."""
     with close_on_fork(_open_lock_file(directory)) as descriptor:
         logged = False
-        while not _try_lock(descriptor):
+        while not try_lock(descriptor):
             if not logged:
                 log.warning(
                     "another process is using this worker name, waiting for it to exit; stop it, "
@@ -153,11 +152,3 @@ def _has_file_open(pid: str, file: os.stat_result) -> bool:
         with suppress(OSError):  # The descriptor has just been closed.
             found = found or os.path.samestat(descriptor.stat(), file)
     return found
-
-
-def _try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

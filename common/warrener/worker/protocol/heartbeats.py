@@ -15,6 +15,7 @@ from cachetools import FIFOCache
 
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.clock import Clock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.kinds import TaskKind
 from warrener.messages.dispatches import LeaseExtension, SchedulerReply
 from warrener.messages.heartbeats import (
@@ -261,11 +262,7 @@ class HeartbeatSender:
             if remaining_s <= 0:
                 return
             self._leases.shortened.clear()
-            try:
-                async with asyncio.timeout(max(remaining_s, 0.001)):
-                    await self._leases.shortened.wait()
-            except TimeoutError:
-                pass
+            await wait_for_event(self._leases.shortened, max(remaining_s, 0.001))
 
     def _get_interval_s(self) -> float:
         return max(0.1, min(self._leases.get_shortest_lease_s() / 3, self._lease_s / 3, MAX_INTERVAL_S))

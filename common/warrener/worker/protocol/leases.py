@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 import structlog
 
+from warrener.core.concurrency import wait_for_event
 from warrener.core.ids import AttemptRef
 from warrener.messages.dispatches import LeaseExtension
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
@@ -108,11 +109,7 @@ class LeaseTracker:
             # Check every second, because the loop's clock stops while the host is suspended but leases do not.
             pause_s = None if remaining_s is None else max(0.01, min(remaining_s, 1.0))
             self._next_check_s = math.inf if pause_s is None else self._instance.clock.uptime_s() + pause_s
-            try:
-                async with asyncio.timeout(pause_s):
-                    await self._changed.wait()
-            except TimeoutError:
-                pass
+            await wait_for_event(self._changed, pause_s)
 
     def _expire_leases(self, on_expired: Callable[[ActiveAttempt], None]) -> float | None:
         now_s = self._instance.clock.uptime_s()

@@ -15,19 +15,21 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import groupby
 from operator import itemgetter
 from typing import Literal
 
 from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import Backoff
+from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import get_run_shard
+from warrener.messages.base import split_into_batches
 from warrener.messages.reports import LogBatch, LogChunk
 from warrener.worker.instance import WorkerInstance
 from warrener.worker.models import ActiveAttempt
-from warrener.worker.results import sanitize_text
 
 Stream = Literal["stdout", "stderr"]
 
@@ -83,9 +85,10 @@ class _LogBuffer:
         fresh, self.head = self.head, []
         if len(fresh) > _MAX_STREAM_SWITCHES:  # Each alternation becomes a database row, however short it is.
             fresh.sort(key=itemgetter(0), reverse=True)
-        for stream, text in _merge_adjacent(fresh):
+        for stream, parts in groupby(fresh, key=itemgetter(0)):
+            text = "".join(part for _, part in parts)
             for start in range(0, len(text), _CHUNK_CHARS):
-                self._add(stream, sanitize_text(text[start : start + _CHUNK_CHARS]))
+                self._add(stream, sanitize_for_storage(text[start : start + _CHUNK_CHARS]))
 
     def close(self) -> None:
         """Convert the tail to chunks, preceded by a notice for each stream from which text was dropped."""
@@ -135,7 +138,9 @@ class LogSender:
 
     async def deliver(self, shard: int, chunks: Sequence[LogChunk]) -> bool:
         """Send chunks to a shard's leader, and return whether the broker accepted all of them. This is idempotent."""
-        for batch in _split_into_messages(chunks):
+        for batch in split_into_batches(
+            chunks, lambda chunk: len(chunk.text), max_items=_MAX_CHUNKS_PER_MESSAGE, max_size=_MAX_CHARS_PER_MESSAGE
+        ):
             body = LogBatch(
                 worker=self._instance.identity.name, instance_id=self._instance.identity.instance_id, chunks=batch
             )
@@ -209,27 +214,3 @@ class LogSender:
 def count_chars(chunks: Sequence[LogChunk]) -> int:
     """Return the total number of characters in the chunks."""
     return sum(len(chunk.text) for chunk in chunks)
-
-
-def _merge_adjacent(texts: Sequence[tuple[Stream, str]]) -> Iterator[tuple[Stream, str]]:
-    """Merge consecutive texts of the same stream."""
-    parts: list[str] = []
-    for index, (stream, text) in enumerate(texts):
-        parts.append(text)
-        if index + 1 == len(texts) or texts[index + 1][0] != stream:
-            yield stream, "".join(parts)
-            parts = []
-
-
-def _split_into_messages(chunks: Sequence[LogChunk]) -> Iterator[list[LogChunk]]:
-    """Group chunks into messages that stay within the size limits."""
-    batch: list[LogChunk] = []
-    size = 0
-    for chunk in chunks:
-        if batch and (size + len(chunk.text) > _MAX_CHARS_PER_MESSAGE or len(batch) == _MAX_CHUNKS_PER_MESSAGE):
-            yield batch
-            batch, size = [], 0
-        batch.append(chunk)
-        size += len(chunk.text)
-    if batch:
-        yield batch

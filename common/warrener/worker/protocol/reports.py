@@ -18,7 +18,9 @@ import structlog
 
 from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import compute_backoff_s
+from warrener.core.concurrency import wait_for_event
 from warrener.core.ids import AttemptRef, InstanceId, get_run_shard
+from warrener.messages.base import split_into_batches
 from warrener.messages.heartbeats import HeldAttempt
 from warrener.messages.reports import AttemptReport, LogChunk, ReportBatch
 from warrener.runtime.crash_points import crash_point
@@ -59,8 +61,7 @@ class DirectReportSender:
         """Queue the report of a finished call, for the report shard of its delivery."""
         report_shard = attempt.batches[0].report_shard if attempt.batches else get_run_shard(attempt.dispatch.run)
         self._waiting.setdefault(report_shard, []).append(attempt)
-        assert attempt.result is not None
-        self._add_pending_bytes(attempt.result.size_bytes + count_chars(attempt.log_chunks))
+        self._add_pending_bytes(_get_report_bytes(attempt) + count_chars(attempt.log_chunks))
         self._idle.clear()
         self._start_sender()
 
@@ -97,16 +98,12 @@ class DirectReportSender:
 
     def _take_next_batch(self, report_shard: int) -> list[ActiveAttempt]:
         waiting = self._waiting.pop(report_shard)
-        size, count = 0, 0
-        for attempt in waiting[:MAX_REPORTS_PER_BATCH]:
-            assert attempt.result is not None
-            size += attempt.result.size_bytes
-            if count and size > MAX_BATCH_BYTES:
-                break
-            count += 1
-        if len(waiting) > count:
-            self._waiting[report_shard] = waiting[count:]  # Reinserting the shard moves it behind the other shards.
-        return waiting[:count]
+        batch = next(
+            split_into_batches(waiting, _get_report_bytes, max_items=MAX_REPORTS_PER_BATCH, max_size=MAX_BATCH_BYTES)
+        )
+        if rest := waiting[len(batch) :]:
+            self._waiting[report_shard] = rest  # Reinserting the shard moves it behind the other shards.
+        return batch
 
     async def _send(self, report_shard: int, batch: list[ActiveAttempt]) -> None:
         body = ReportBatch(
@@ -125,8 +122,7 @@ class DirectReportSender:
         deliveries: list[DispatchDelivery] = []
         for attempt in batch:
             deliveries += attempt.batches
-            assert attempt.result is not None
-            self._add_pending_bytes(-attempt.result.size_bytes)
+            self._add_pending_bytes(-_get_report_bytes(attempt))
             self._on_confirmed(attempt)
         await ack_finished_deliveries(deliveries)
 
@@ -138,6 +134,11 @@ class DirectReportSender:
         for attempt in batch:
             attempt.log_chunks = ()
         return True
+
+
+def _get_report_bytes(attempt: ActiveAttempt) -> int:
+    assert attempt.result is not None
+    return attempt.result.size_bytes
 
 
 def _build_report(attempt: ActiveAttempt) -> AttemptReport:
@@ -297,22 +298,15 @@ class SpooledReportSender:
             now_s = asyncio.get_running_loop().time()
             written = self._list_written()
             due = [entry for entry in written if entry.due_s <= now_s]
-            for batch in _split_into_batches(due):
+            for batch in _group_reports(due):
                 await self._send_batch(batch)
             self._progress_made.set()
             if not due:
-                await self._wait(min((entry.due_s for entry in written), default=None))
+                await wait_for_event(self._send_needed, min((entry.due_s - now_s for entry in written), default=None))
 
     def _list_written(self) -> list[_PendingReport]:
         unwritten = set(map(id, self._unwritten))
         return [entry for entry in self._entries.values() if id(entry) not in unwritten]
-
-    async def _wait(self, until_s: float | None) -> None:
-        try:
-            async with asyncio.timeout_at(until_s):
-                await self._send_needed.wait()
-        except TimeoutError:
-            pass
 
     async def _send_batch(self, batch: Sequence[_PendingReport]) -> None:
         reports = [entry.spooled.report for entry in batch]
@@ -350,18 +344,12 @@ async def clean_up_attempt(executor: TaskExecutor, ref: AttemptRef) -> None:
             log.exception("executor failed to clean up an attempt", attempt=str(ref), error=str(error))
 
 
-def _split_into_batches(due: Sequence[_PendingReport]) -> Iterator[list[_PendingReport]]:
+def _group_reports(due: Sequence[_PendingReport]) -> Iterator[list[_PendingReport]]:
     """Group reports by shard and worker instance, and split them into batches of limited size."""
     groups: dict[tuple[int, InstanceId], list[_PendingReport]] = {}
     for entry in due:
         groups.setdefault((get_run_shard(entry.spooled.report.run), entry.spooled.instance_id), []).append(entry)
     for group in groups.values():
-        batch: list[_PendingReport] = []
-        size = 0
-        for entry in group:
-            if batch and (size + entry.size_bytes > MAX_BATCH_BYTES or len(batch) == MAX_REPORTS_PER_BATCH):
-                yield batch
-                batch, size = [], 0
-            batch.append(entry)
-            size += entry.size_bytes
-        yield batch
+        yield from split_into_batches(
+            group, lambda entry: entry.size_bytes, max_items=MAX_REPORTS_PER_BATCH, max_size=MAX_BATCH_BYTES
+        )

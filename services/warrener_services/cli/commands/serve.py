@@ -67,7 +67,7 @@ def read_cluster_settings() -> Settings:
     from warrener.config.settings import Settings
 
     settings = Settings.read()
-    if settings.broker.startswith("memory:") and not settings.join:
+    if settings.has_memory_broker and not settings.join:
         raise InvalidSettingsError(
             "WARRENER_BROKER is not set, but separate services need a broker: "
             "set it to amqp://user:password@host/vhost, or use `warrener up` to run everything in one process"

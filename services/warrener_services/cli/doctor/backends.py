@@ -32,7 +32,7 @@ _QUEUES = (
 
 async def check_broker(settings: Settings) -> list[Finding]:
     """Check the configured broker."""
-    if settings.broker.startswith("memory:"):
+    if settings.has_memory_broker:
         where = "gossip has not provided its address" if settings.join else "`warrener up` uses an in-process broker"
         return [skipped(_BROKER_SUBJECT, f"WARRENER_BROKER is not set: {where}")]
     try:
@@ -173,7 +173,7 @@ _UNSAFE_SETTINGS = {"fsync": ("off",), "synchronous_commit": ("off",), "full_pag
 
 async def check_store(settings: Settings) -> list[Finding]:
     """Check the configured database."""
-    if not settings.store and (settings.join or not settings.broker.startswith("memory:")):
+    if not settings.store and (settings.join or not settings.has_memory_broker):
         return [skipped(_STORE_SUBJECT, "WARRENER_STORE is not set; schedulers and gateways need it, workers do not")]
     try:
         return list(evaluate_store(await inspect_store(settings.store_url)))

@@ -47,7 +47,7 @@ async def check_gateway(settings: Settings) -> list[Finding]:
                     "start it, or correct WARRENER_GATEWAY (or _LISTEN) and WARRENER_TOKEN",
                 )
             ]
-        if settings.join or not settings.broker.startswith("memory:"):
+        if settings.join or not settings.has_memory_broker:
             return [skipped(_GATEWAY_SUBJECT, str(error))]
         return [
             fault(

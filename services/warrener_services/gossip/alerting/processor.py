@@ -31,6 +31,7 @@ from warrener.broker.topology import ALERTS_QUEUE
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import AlertSettings, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import FencedError, InvalidMessageError, StoreRejectedError, StoreUnavailableError
 from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
@@ -229,12 +230,8 @@ class AlertProcessor(HealthListener):
         while True:
             while await self._process_batch():
                 pass
-            try:
-                async with asyncio.timeout(_POLL_INTERVAL_S):
-                    await self._has_unprocessed.wait()
-            except TimeoutError:
-                continue
-            self._has_unprocessed.clear()
+            if await wait_for_event(self._has_unprocessed, _POLL_INTERVAL_S):
+                self._has_unprocessed.clear()
 
     async def _process_batch(self) -> bool:
         """Process a batch of stored alerts. Return whether there may be more."""
@@ -329,7 +326,7 @@ async def run_alert_processor(
     """
     routes = load_alert_router(settings)
     servers, webhooks = SmtpSender(settings), WebhookSender(settings, routes.webhooks)
-    embedded = settings.broker.startswith("memory:")
+    embedded = settings.has_memory_broker
     if not settings.store and not embedded:
         log.warning(
             "alerting disabled: WARRENER_STORE is not set, so this gossip service only forwards membership updates"

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar
@@ -19,6 +18,7 @@ import structlog
 
 from warrener.core.backoff import Backoff
 from warrener.core.clock import Clock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import StoreUnavailableError
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, AlertRow, NotificationRow
@@ -140,9 +140,7 @@ class NotificationSender:
                 while True:
                     self._due.clear()
                     await self._claim_due(tasks)
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(_POLL_INTERVAL_S):
-                            await self._due.wait()
+                    await wait_for_event(self._due, _POLL_INTERVAL_S)
             finally:
                 # An email that is interrupted between the server's acceptance and the commit would be sent twice.
                 if self._send_tasks:

@@ -30,6 +30,7 @@ from warrener.broker.topology import (
 )
 from warrener.core.backoff import Backoff
 from warrener.core.clock import MAX_CLOCK_SKEW, Clock, DatabaseSyncedClock
+from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 from warrener.core.errors import (
     BrokerUnavailableError,
     FencedError,
@@ -48,7 +49,6 @@ from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.messaging import consume_forever, decode_deliveries
-from warrener.runtime.supervision import count_cancellations, raise_if_cancelled
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
 from warrener_services.scheduler.loop.crash_points import crash_point

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from warrener.broker.rabbitmq.errors import cancel_and_wait, raise_if_cancelled
+from warrener.core.concurrency import cancel_and_wait, raise_if_cancelled
 
 
 async def swallow_first_cancellation(started: asyncio.Event) -> None:

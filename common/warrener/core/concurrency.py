@@ -1,0 +1,60 @@
+"""Helpers for asyncio: waiting with a timeout, reliable cancellation, and task groups.
+
+A cancellation can get lost in two ways, after which the task keeps running and a caller that awaits it hangs:
+
+* Before Python 3.12, `asyncio.wait_for` swallows a cancellation that arrives in the same event loop iteration as the
+  result (https://github.com/python/cpython/issues/86296). The AMQP library uses that function.
+* Before Python 3.13, if a task in an `asyncio.TaskGroup` fails while the enclosing task is being cancelled, the group
+  raises only the failure. A loop that continues after errors would then run forever.
+
+`cancel_and_wait` works around this in the task that cancels, and `raise_if_cancelled` in the task that is cancelled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+RECANCEL_INTERVAL_S = 7.0
+"""Longer than a task's cleanup can take, because the cleanup itself must not be cancelled."""
+
+
+async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
+    """Wait until the event is set, and return whether that happened before the timeout. `None` means no timeout."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await event.wait()
+    except TimeoutError:
+        return False
+
+
+async def cancel_and_wait(*tasks: asyncio.Task[None], retry_interval_s: float = RECANCEL_INTERVAL_S) -> None:
+    """Cancel the tasks repeatedly until all of them have finished."""
+    while pending := [task for task in tasks if not task.done()]:
+        for task in pending:
+            task.cancel()
+        await asyncio.wait(pending, timeout=retry_interval_s)
+
+
+def count_cancellations() -> int:
+    """Return the number of pending cancellation requests for the current task."""
+    task = asyncio.current_task()
+    return 0 if task is None else task.cancelling()
+
+
+def raise_if_cancelled(before: int = 0) -> None:
+    """Raise `CancelledError` if the current task has more than `before` pending cancellation requests."""
+    if count_cancellations() > before:
+        raise asyncio.CancelledError
+
+
+@contextmanager
+def unwrap_single_error() -> Iterator[None]:
+    """Replace an exception group that has one member with that member, so that callers do not see a task group."""
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        if len(group.exceptions) == 1:
+            raise group.exceptions[0] from None
+        raise
