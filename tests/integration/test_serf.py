@@ -11,6 +11,7 @@ from random import Random
 
 import pytest
 
+from tests.support.membership import get_alive_names
 from tests.support.servers.process import find_free_port, run_server
 from tests.support.servers.serf import SerfAgent
 from tests.support.waiting import wait_until
@@ -355,7 +356,7 @@ async def test_restarted_agent_sends_new_snapshot(tmp_path):
     async with run_server(SerfAgent(tmp_path, "again")) as agent, observe_membership(agent.rpc_url) as listener:
         beside = open_membership(agent.rpc_url)
         await beside.set_tags({"free": "3"})
-        await listener.until(lambda listener: "again" in listener.snapshot.alive_names)
+        await listener.until(lambda listener: "again" in get_alive_names(listener.snapshot))
         absences, snapshots = listener.outage_count, listener.snapshot_count
         agent.kill()
         with pytest.raises(MembershipUnavailableError):

@@ -71,7 +71,7 @@ def _apply_late_reports() -> Sequence[Patch]:
 
 def _skip_the_workers_fence() -> Sequence[Patch]:
     """Make workers continue attempts whose leases have expired."""
-    return [(LeaseTracker, "_expire_leases", lambda self, lose: None)]
+    return [(LeaseTracker, "_expire_leases", lambda self: None)]
 
 
 def _requeue_before_lease_ends() -> Sequence[Patch]:

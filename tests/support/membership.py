@@ -12,6 +12,7 @@ import msgpack
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
 from warrener.membership.base import Member, MembershipChange
+from warrener_services.gossip.snapshot import MembershipSnapshot, is_alive
 
 MAX_TAGS_BYTES = 512
 """Serf's limit on the encoded size of a member's tags."""
@@ -102,3 +103,8 @@ def _check_size(name: str, tags: Mapping[str, str]) -> None:
         raise InvalidRequestError(
             f"the tags of {name} take {size} bytes, but the gossip limit is {MAX_TAGS_BYTES}; use fewer or shorter tags"
         )
+
+
+def get_alive_names(snapshot: MembershipSnapshot) -> set[str]:
+    """Return the names of the members that are alive or still in the process of leaving."""
+    return {name for name, member in snapshot.members.items() if is_alive(member)}

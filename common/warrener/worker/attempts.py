@@ -21,7 +21,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal
 
@@ -107,17 +106,6 @@ _RECOVERY_GRACE_S = 10.0
 log = structlog.get_logger("warrener.worker")
 
 
-@dataclass(frozen=True, slots=True)
-class SchedulerChannels:
-    """The components through which a worker talks to the schedulers about its attempts."""
-
-    claims: ClaimClient
-    leases: LeaseTracker
-    direct_reports: DirectReportSender
-    spooled_reports: SpooledReportSender
-    log_sender: LogSender
-
-
 class AttemptManager:
     """Starts, supervises and finishes the attempts of one worker."""
 
@@ -126,20 +114,20 @@ class AttemptManager:
         instance: WorkerInstance,
         executor: TaskExecutor,
         slots: SlotPool,
-        channels: SchedulerChannels,
         *,
+        claims: ClaimClient,
+        leases: LeaseTracker,
+        spooled_reports: SpooledReportSender,
+        log_sender: LogSender,
         journal: AttemptJournal,
         on_claim_result: Callable[[bool], None],
     ) -> None:
         """Create the manager. `on_claim_result` is called after each claim with whether a scheduler answered."""
         self._identity, self._clock, self._spawn = instance.identity, instance.clock, instance.spawn
         self._executor, self._slots, self._journal, self._on_claim_result = executor, slots, journal, on_claim_result
-        self._claims, self._leases = channels.claims, channels.leases
-        self._direct_reports, self._spooled_reports, self._log_sender = (
-            channels.direct_reports,
-            channels.spooled_reports,
-            channels.log_sender,
-        )
+        self._claims, self._leases = claims, leases
+        self._spooled_reports, self._log_sender = spooled_reports, log_sender
+        self.direct_reports = DirectReportSender(instance, log_sender, self._forget)
         self._runner = AttemptRunner(executor, instance.is_stopping)
         self._lingering_threads = LingeringThreadTracker()
         self._active: dict[AttemptRef, ActiveAttempt] = {}
@@ -164,10 +152,6 @@ class AttemptManager:
             else:
                 self._pending_claims[item.ref] = None
                 self._spawn_tracked(self._run_claimed(item))
-
-    async def wait_for_report_capacity(self) -> None:
-        """Wait while too many reports of direct calls are unsent. No further calls may start during that time."""
-        await self._direct_reports.has_capacity.wait()
 
     async def recover(self) -> bool:
         """Resume the attempts that an earlier worker process left running or unreported; return whether that worked."""
@@ -319,7 +303,7 @@ class AttemptManager:
     def _finish_claimed(self, attempt: ActiveAttempt) -> None:
         """Spool the attempt's report, or drop the attempt if it now belongs to another worker."""
         self._leases.release(attempt)
-        self._active.pop(attempt.ref, None)
+        self._forget(attempt)
         if attempt.result is None:
             self._log_sender.drop(attempt)
             self._spawn(clean_up_attempt(self._executor, attempt.ref))
@@ -395,16 +379,15 @@ class AttemptManager:
         else:
             crash_point("worker.direct-executed")
             attempt.log_chunks = self._log_sender.finish(attempt)
-            self._direct_reports.add(attempt)
+            self.direct_reports.add(attempt)
 
     def _drop_direct(self, attempt: ActiveAttempt) -> None:
         self._log_sender.drop(attempt)
-        self._active.pop(attempt.ref, None)
+        self._forget(attempt)
         batches, attempt.batches = attempt.batches, []
         self._spawn(ack_finished_deliveries(batches))
 
-    def on_report_confirmed(self, attempt: ActiveAttempt) -> None:
-        """Forget a direct call whose report has been confirmed."""
+    def _forget(self, attempt: ActiveAttempt) -> None:
         self._active.pop(attempt.ref, None)
 
     def _schedule_long_call_poll(self) -> None:
@@ -455,7 +438,7 @@ class AttemptManager:
         )
         if attempt.finished:
             self._log_sender.drop(attempt)
-            self._active.pop(attempt.ref, None)
+            self._forget(attempt)
         else:
             attempt.stop("revoked")
 
@@ -473,13 +456,10 @@ class AttemptManager:
             self._leases.release(attempt)
         attempt.stop(stop.reason)
 
-    def on_lease_expired(self, attempt: ActiveAttempt) -> None:
-        """Stop an attempt whose lease is about to expire."""
-        attempt.stop("revoked")
-
     async def wait_until_idle(self) -> None:
         """Wait until no attempt is running. The caller must already have stopped consuming dispatches."""
-        await self._wait()
+        while self._tasks:
+            await asyncio.wait(self._tasks)
 
     async def close(self, grace_s: float) -> None:
         """Shut down: requeue the dispatches that have not started, and cancel attempts that outlast the grace period.
@@ -493,19 +473,15 @@ class AttemptManager:
             self._interrupt()
         try:
             async with asyncio.timeout(grace_s):
-                await self._wait()
+                await self.wait_until_idle()
         except TimeoutError:
             log.warning("grace period expired, cancelling running attempts", count=len(self._tasks))
             self._slots.close()
             for task in list(self._tasks):
                 task.cancel()
-            await self._wait()
+            await self.wait_until_idle()
 
     def _interrupt(self) -> None:
         for attempt in list(self._active.values()):
             if attempt.task is not None and not attempt.interrupted:
                 attempt.task.cancel()
-
-    async def _wait(self) -> None:
-        while self._tasks:
-            await asyncio.wait(self._tasks)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 import structlog
 
 from warrener.broker import topology
-from warrener.broker.base import Broker, Delivery, Subscription
+from warrener.broker.base import Delivery, Subscription
 from warrener.broker.topology import CLAIM_HEADER
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import wait_for_event
@@ -22,7 +22,7 @@ from warrener.core.ids import get_run_shard
 from warrener.core.kinds import TaskKind
 from warrener.messages.base import decode
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch
-from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
+from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.attempts import AttemptManager
 from warrener.worker.instance import WorkerInstance
@@ -44,22 +44,9 @@ log = structlog.get_logger("warrener.worker")
 class DispatchConsumer:
     """Consumes a worker's task queues, and passes verified dispatches to its slot pool."""
 
-    def __init__(
-        self,
-        instance: WorkerInstance,
-        broker: Broker,
-        verifier: DispatchVerifier,
-        slots: SlotPool,
-        on_queue_lost: Callable[[str], None],
-    ) -> None:
+    def __init__(self, instance: WorkerInstance, slots: SlotPool, on_queue_lost: Callable[[str], None]) -> None:
         """Create the consumer. `on_queue_lost` is called with the name of a task queue that has been deleted."""
-        self._instance, self._broker, self._verifier, self._slots, self._queue_lost_callback = (
-            instance,
-            broker,
-            verifier,
-            slots,
-            on_queue_lost,
-        )
+        self._instance, self._slots, self._queue_lost_callback = instance, slots, on_queue_lost
         self._identity = instance.identity
         self._pause_reasons: set[str] = set()
         self._unpaused = asyncio.Event()
@@ -73,10 +60,11 @@ class DispatchConsumer:
     async def run(self, attempts: AttemptManager, subscribed: Callable[[], None]) -> None:
         """Consume dispatches until cancelled, and resubscribe if the subscription is lost."""
         queues = [topology.get_dispatch_queue(task_queue) for task_queue in self._identity.task_queues]
+        broker, publisher = self._instance.broker, self._instance.publisher
         while True:
-            subscription = await self._instance.publisher.retry_until_available(
-                lambda: self._broker.subscribe(queues, prefetch=self._get_prefetch(), on_queue_lost=self._on_lost)
-            )  # fmt: skip
+            subscription = await publisher.retry_until_available(
+                lambda: broker.subscribe(queues, prefetch=self._get_prefetch(), on_queue_lost=self._on_lost)
+            )
             self._subscription = subscription
             if self._pause_reasons:
                 await subscription.pause()
@@ -125,7 +113,7 @@ class DispatchConsumer:
         while True:
             await self._unpaused.wait()
             await self._wait_for_capacity()
-            await attempts.wait_for_report_capacity()
+            await attempts.direct_reports.has_capacity.wait()
             limit = _CALL_FETCH_LIMIT if self._identity.kind is TaskKind.CALL else max(1, self._slots.available)
             deliveries = await subscription.receive(limit)
             if self._pause_reasons:
@@ -150,7 +138,7 @@ class DispatchConsumer:
         self._slots.enqueue(batch, message.dispatches)
 
     def _verify_and_decode(self, delivery: Delivery) -> DispatchBatch:
-        self._verifier.verify(delivery.body, str(delivery.headers.get(SIGNATURE_HEADER, "")))
+        self._instance.verifier.verify(delivery.body, str(delivery.headers.get(SIGNATURE_HEADER, "")))
         message = decode(delivery.kind, delivery.body, DispatchBatch)
         for dispatch in message.dispatches:
             if dispatch.task_kind is not self._identity.kind:

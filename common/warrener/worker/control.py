@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from warrener.broker import topology
 from warrener.broker.base import Delivery
 from warrener.core.errors import FailureCause, ForgedMessageError, InvalidMessageError, TaskFailedError, describe_error
 from warrener.messages.dispatches import DuplicateWorkerNotice
@@ -21,7 +20,7 @@ from warrener.messages.sensors import (
     SensorCheckResponse,
     SensorResult,
 )
-from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
+from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.messaging import decode_deliveries
 from warrener.worker.executor import LogRetainingExecutor, SensorExecutor, TaskExecutor
 from warrener.worker.instance import WorkerInstance
@@ -44,12 +43,11 @@ class ControlMessageHandler:
     def __init__(
         self,
         instance: WorkerInstance,
-        verifier: DispatchVerifier,
         executor: TaskExecutor,
         heartbeats: HeartbeatSender,
         on_heartbeat_request: Callable[[], None],
     ) -> None:
-        self._instance, self._verifier, self._executor = instance, verifier, executor
+        self._instance, self._executor = instance, executor
         self._heartbeats, self._heartbeat_request_callback = heartbeats, on_heartbeat_request
         self._active_log_requests, self._active_sensor_checks = 0, 0
         self._handled_tokens = deque[str](maxlen=1_000)
@@ -89,7 +87,7 @@ class ControlMessageHandler:
 
     def _filter_signed(self, delivery: Delivery) -> list[Delivery]:
         try:
-            self._verifier.verify(delivery.body, str(delivery.headers.get(SIGNATURE_HEADER, "")))
+            self._instance.verifier.verify(delivery.body, str(delivery.headers.get(SIGNATURE_HEADER, "")))
         except ForgedMessageError as error:
             log.debug("ignored a message without a valid scheduler signature", kind=delivery.kind, reason=str(error))
             return []
@@ -115,9 +113,7 @@ class ControlMessageHandler:
                 results=await asyncio.gather(*(run_sensor_check(executor, check) for check in request.checks))
             )
             topic = f"sensor-results.{self._instance.identity.name}.{request.token}"
-            await self._instance.publisher.send(
-                topology.CONTROL_EXCHANGE, topic, response, durable=False, mandatory=False
-            )
+            await self._instance.publisher.send_control(topic, response)
         except Exception:
             log.exception("cannot send sensor results, the scheduler will repeat the checks")
         finally:
@@ -134,13 +130,9 @@ class ControlMessageHandler:
         try:
             for request in decode_deliveries([delivery], FullLogRequest):
                 if request.worker == self._instance.identity.name and isinstance(self._executor, LogRetainingExecutor):
-                    page = await self._executor.read_full_log(request.ref, request.start) or FullLogPage(
-                        available=False
-                    )
+                    page = await self._executor.read_full_log(request.ref, request.start)
                     topic = f"full-log.{request.token}"
-                    await self._instance.publisher.send(
-                        topology.CONTROL_EXCHANGE, topic, page, durable=False, mandatory=False
-                    )
+                    await self._instance.publisher.send_control(topic, page or FullLogPage(available=False))
         except InvalidMessageError as error:
             log.debug("invalid log request or response", reason=str(error))
         except Exception as error:

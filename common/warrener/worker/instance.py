@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import structlog
 
 from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message
-from warrener.broker.topology import DEAD_LETTER_EXCHANGE
+from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
 from warrener.core.concurrency import RECANCEL_INTERVAL_S
@@ -44,7 +44,7 @@ class WorkerPublisher:
     worker's name.
     """
 
-    def __init__(self, broker: Broker, rng: Random, can_publish: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, broker: Broker, rng: Random, can_publish: Callable[[], bool]) -> None:
         self._broker, self._can_publish = broker, can_publish
         self._rng = rng
         self._broker_down = False
@@ -67,6 +67,10 @@ class WorkerPublisher:
                 durable=durable, mandatory=mandatory, expires=expires,
             )
         )  # fmt: skip
+
+    async def send_control(self, topic: str, body: MessageBody) -> bool:
+        """Publish a control message, which is not durable and may have no receiver."""
+        return await self.send(CONTROL_EXCHANGE, topic, body, durable=False, mandatory=False)
 
     async def send_to_dead_letter(self, delivery: Delivery, reason: str) -> None:
         """Publish a copy of an unusable message to the dead-letter queue, retrying until the broker accepts it."""
@@ -188,10 +192,11 @@ class WorkerConfig:
 
 
 class WorkerInstance:
-    """What the components of a worker share: its identity, clock, random source, publisher and asyncio tasks."""
+    """What the components of a worker share: its identity, its main dependencies, a publisher and asyncio tasks."""
 
     def __init__(self, identity: WorkerIdentity, dependencies: WorkerDependencies) -> None:
         self.identity, self.clock, self.rng = identity, dependencies.clock, dependencies.rng
+        self.broker, self.verifier = dependencies.broker, dependencies.verifier
         self.publisher = WorkerPublisher(
             dependencies.broker,
             dependencies.rng,

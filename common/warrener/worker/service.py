@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
 import structlog
 
 from warrener.broker import topology
 from warrener.broker.base import Delivery, QueueDeclaration
+from warrener.core.concurrency import raise_if_cancelled
 from warrener.core.errors import InvalidMessageError, InvalidSettingsError
 from warrener.core.ids import NO_ATTEMPT
 from warrener.core.kinds import TaskKind
@@ -17,21 +18,21 @@ from warrener.membership.tags import WorkerTag
 from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReply
 from warrener.runtime.messaging import consume_forever
-from warrener.worker.attempts import AttemptManager, SchedulerChannels
+from warrener.worker.attempts import AttemptManager
 from warrener.worker.consumer import DispatchConsumer
 from warrener.worker.control import ControlMessageHandler
 from warrener.worker.executor import TaskExecutor
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener.worker.host.slot_limiter import SlotLimiter
 from warrener.worker.instance import WorkerConfig, WorkerDependencies, WorkerInstance
-from warrener.worker.models import ActiveAttempt, WorkerIdentity
+from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.instances import InstanceHistory
 from warrener.worker.persistence.spool import DirectorySpool
 from warrener.worker.protocol.claims import ClaimClient
-from warrener.worker.protocol.heartbeats import HeartbeatSender, HeartbeatSources
+from warrener.worker.protocol.heartbeats import HeartbeatSender
 from warrener.worker.protocol.leases import LeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
-from warrener.worker.protocol.reports import DirectReportSender, SpooledReportSender
+from warrener.worker.protocol.reports import SpooledReportSender
 from warrener.worker.slots import SlotPool
 
 _FINAL_REPORT_TIMEOUT_S = 3.0
@@ -70,34 +71,29 @@ class WorkerService:
         self._spooled_reports = SpooledReportSender(instance, storage, executor, self._log_sender)
         self._claims = ClaimClient(instance)
         self._leases = LeaseTracker(instance, executor, self._history)
-        sources = HeartbeatSources(
-            self.slots,
-            self._slot_limiter,
-            self._spooled_reports.iter_held_attempts,
-            dependencies.load,
-            dependencies.attributes,
+        self.heartbeats = HeartbeatSender(
+            instance,
+            dependencies,
+            leases=self._leases,
+            history=self._history,
+            slots=self.slots,
+            slot_limiter=self._slot_limiter,
+            spooled_reports=self._spooled_reports,
+            lease_s=config.lease_s,
         )
-        self.heartbeats = HeartbeatSender(instance, self._leases, self._history, sources, config.lease_s)
-        if dependencies.failover is not None:
-            self.heartbeats.get_standby_hosts = dependencies.failover.get_standby_hosts
-        self._consumer = DispatchConsumer(
-            instance, dependencies.broker, dependencies.verifier, self.slots, self.heartbeats.report_lost_queue
-        )
-        self._direct_reports = DirectReportSender(instance, self._log_sender, self._on_report_confirmed)
-        channels = SchedulerChannels(
-            self._claims, self._leases, self._direct_reports, self._spooled_reports, self._log_sender
-        )
+        self._consumer = DispatchConsumer(instance, self.slots, self.heartbeats.report_lost_queue)
         self._attempts = AttemptManager(
             instance,
             executor,
             self.slots,
-            channels,
+            claims=self._claims,
+            leases=self._leases,
+            spooled_reports=self._spooled_reports,
+            log_sender=self._log_sender,
             journal=self._history.journal,
             on_claim_result=self._consumer.on_claim_result,
         )
-        self._control = ControlMessageHandler(
-            instance, dependencies.verifier, executor, self.heartbeats, self._resend_all
-        )
+        self._control = ControlMessageHandler(instance, executor, self.heartbeats, self._resend_all)
 
     def get_tag(self) -> WorkerTag:
         """Return the worker's current gossip tag."""
@@ -122,7 +118,7 @@ class WorkerService:
         self.heartbeats.trigger()
         await self._consumer.stop()
         await self._attempts.wait_until_idle()
-        await self._direct_reports.drain()
+        await self._attempts.direct_reports.drain()
         await self._spooled_reports.drain()
         self.stop()
 
@@ -183,18 +179,25 @@ class WorkerService:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._spooled_reports.run_writer())
             tasks.create_task(self._spooled_reports.run_sender())
-            tasks.create_task(self._leases.enforce_expiry(self._attempts.on_lease_expired))
+            tasks.create_task(self._leases.enforce_expiry())
             tasks.create_task(self._log_sender.run())
             tasks.create_task(self._slot_limiter.watch())
-            tasks.create_task(self._listen([topology.get_reply_queue(identity.name)], self._on_reply_deliveries))
-            tasks.create_task(
-                self._listen(
-                    [topology.get_worker_control_queue(identity.name, identity.instance_id)],
-                    self._control.handle_deliveries,
-                )
-            )
+            tasks.create_task(self._listen(topology.get_reply_queue(identity.name), self._on_reply_deliveries))
+            control_queue = topology.get_worker_control_queue(identity.name, identity.instance_id)
+            tasks.create_task(self._listen(control_queue, self._control.handle_deliveries))
             tasks.create_task(self._run_heartbeats())
-            tasks.create_task(_run_forever(lambda: self._consumer.run(self._attempts, self.ready.set)))
+            tasks.create_task(self._run_consumer())
+
+    async def _run_consumer(self) -> None:
+        """Consume dispatches until cancelled, and raise an error if the consumer ends for another reason.
+
+        A task group ignores a child that cancels itself. The worker would then keep sending heartbeats without
+        consuming any work.
+        """
+        with suppress(asyncio.CancelledError):
+            await self._consumer.run(self._attempts, self.ready.set)
+        raise_if_cancelled()
+        raise RuntimeError("the dispatch consumer stopped unexpectedly")
 
     async def _run_heartbeats(self) -> None:
         """Declare the queues that the replies need, and then send heartbeats until cancelled."""
@@ -224,7 +227,7 @@ class WorkerService:
     async def _send_final_reports(self) -> None:
         try:
             async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
-                await self._direct_reports.drain()
+                await self._attempts.direct_reports.drain()
                 await self._spooled_reports.drain()
                 await self._log_sender.flush()  # The logs of jobs that keep running without this worker.
                 self.heartbeats.state = "leaving"
@@ -233,11 +236,9 @@ class WorkerService:
         except TimeoutError:
             log.warning("timed out sending final reports, spooled reports will be sent at the next start")
 
-    async def _listen(
-        self, queues: Sequence[QueueDeclaration], handler: Callable[[Sequence[Delivery]], Awaitable[None]]
-    ) -> None:
+    async def _listen(self, queue: QueueDeclaration, handler: Callable[[Sequence[Delivery]], Awaitable[None]]) -> None:
         await consume_forever(
-            self._broker, queues, handler, rng=self._instance.rng, on_unavailable=self._instance.publisher.log_outage
+            self._broker, [queue], handler, rng=self._instance.rng, on_unavailable=self._instance.publisher.log_outage
         )
 
     async def _on_reply_deliveries(self, deliveries: Sequence[Delivery]) -> None:
@@ -271,21 +272,3 @@ class WorkerService:
         self._claims.resend_all()
         self._consumer.cancel_backoff()
         self._spooled_reports.resend_all()
-
-    def _on_report_confirmed(self, attempt: ActiveAttempt) -> None:
-        self._attempts.on_report_confirmed(attempt)
-
-
-async def _run_forever(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a coroutine that must never finish, and raise an error if it does.
-
-    A task group ignores a child that cancels itself. The worker would then keep sending heartbeats without consuming
-    any work.
-    """
-    task = asyncio.current_task()
-    try:
-        await run()
-    except asyncio.CancelledError:
-        if task is None or task.cancelling():
-            raise
-    raise RuntimeError("the dispatch consumer stopped unexpectedly")

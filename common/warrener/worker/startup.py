@@ -6,10 +6,11 @@ import asyncio
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
-from contextlib import nullcontext
+from contextlib import AsyncExitStack, nullcontext
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, NamedTuple
+from typing import Any
 
 import structlog
 
@@ -51,19 +52,6 @@ FINAL_REPORT_RESERVE_S = 4.0
 log = structlog.get_logger("warrener.worker")
 
 
-class RemoteTargetOptions(NamedTuple):
-    """Extra components for a worker whose jobs run outside its own host.
-
-    `open_cleaner` opens the cleaner for a target that has its own file system.
-    """
-
-    failover: FailoverCoordinator | None = None
-    open_cleaner: CleanerFactory | None = None
-
-
-_LOCAL_TARGET_OPTIONS = RemoteTargetOptions()
-
-
 def get_worker_name(settings: WorkerSettings, kind: TaskKind, apps: Sequence[str] = ()) -> WorkerName:
     """Return the configured worker name, or else `<kind>-<host>`, or `call-<app>-<host>` for a function worker."""
     parts = (str(kind), *apps, settings.host)
@@ -94,7 +82,8 @@ async def run_worker(
     *,
     apps: Sequence[str] = (),
     slot_group: SlotGroup | None = None,
-    remote: RemoteTargetOptions = _LOCAL_TARGET_OPTIONS,
+    failover: FailoverCoordinator | None = None,
+    open_cleaner: CleanerFactory | None = None,
 ) -> None:
     """Run a worker until it is cancelled.
 
@@ -104,38 +93,22 @@ async def run_worker(
         executor: Does the work for the worker's kind of task.
         apps: The apps or targets that the worker serves.
         slot_group: If given, the worker shares this group's slots instead of using those in the settings.
-        remote: Options for remote jobs. With failover, the worker first waits as a standby while another worker with
-            its name is active.
+        failover: If given, the worker first waits as a standby while another worker with its name is active.
+        open_cleaner: Opens the cleaner of a target that has its own file system.
 
     Raises:
         FencedError: If another worker takes over the active role.
     """
-    if remote.failover is None:
-        await _run_worker(settings, broker, executor, apps, slot_group, remote)
-        return
-    async with remote.failover.hold_active_role(
-        lambda: schedule_forced_exit(settings.stop_timeout, str(executor.kind))
-    ):
-        await _run_worker(settings, broker, executor, apps, slot_group, remote)
-
-
-async def _run_worker(  # noqa: PLR0917 - the same parameters as run_worker
-    settings: Settings,
-    broker: Broker | None,
-    executor: TaskExecutor,
-    apps: Sequence[str],
-    slot_group: SlotGroup | None,
-    remote: RemoteTargetOptions,
-) -> None:
-    name, failover = get_worker_name(settings, executor.kind, apps), remote.failover
-    verifier = read_verifier(settings.keys_dir)
-    task_queue = task_queues.get_kind_queues(executor.kind, apps if executor.kind is TaskKind.CALL else ())[0]
-    slots, max_slots = slot_group.get_slot_bounds(task_queue) if slot_group else (settings.slots, settings.slots)
-    site, clock, rng = get_site(settings), SystemClock(), SystemRandom()
-    async with (
-        open_membership(settings.gossip) as membership,
-        use_or_open_broker(broker, settings.broker, name=name) as connection,
-    ):
+    async with AsyncExitStack() as stack:
+        if failover is not None:
+            on_lost = partial(schedule_forced_exit, settings.stop_timeout, str(executor.kind))
+            await stack.enter_async_context(failover.hold_active_role(on_lost))
+        name, verifier = get_worker_name(settings, executor.kind, apps), read_verifier(settings.keys_dir)
+        task_queue = task_queues.get_kind_queues(executor.kind, apps if executor.kind is TaskKind.CALL else ())[0]
+        slots, max_slots = slot_group.get_slot_bounds(task_queue) if slot_group else (settings.slots, settings.slots)
+        site, clock, rng = get_site(settings), SystemClock(), SystemRandom()
+        membership = await stack.enter_async_context(open_membership(settings.gossip))
+        connection = await stack.enter_async_context(use_or_open_broker(broker, settings.broker, name=name))
         identity = WorkerIdentity(
             name,
             new_instance_id(clock.now(), rng),
@@ -154,13 +127,9 @@ async def _run_worker(  # noqa: PLR0917 - the same parameters as run_worker
             sample_host=sample_host, spool=failover.create_spool(site.get_spool_dir(name)) if failover else None,
             failover=failover, resource_pool=_build_resource_pool(identity, attributes, settings),
         )  # fmt: skip
-        service = WorkerService(
-            executor,
-            identity,
-            dependencies,
-            _build_worker_config(settings, max_slots, is_remote=identity.detached_jobs),
-        )
-        background_tasks = _start_background_tasks(settings, service, dependencies, membership, remote)
+        config = _build_worker_config(settings, max_slots, is_remote=identity.detached_jobs)
+        service = WorkerService(executor, identity, dependencies, config)
+        background_tasks = _start_background_tasks(settings, service, dependencies, membership, open_cleaner)
         description = f"worker of {' '.join(apps) or executor.kind}"
         try:
             async with (
@@ -182,7 +151,7 @@ def _start_background_tasks(
     service: WorkerService,
     dependencies: WorkerDependencies,
     membership: Membership,
-    remote: RemoteTargetOptions,
+    open_cleaner: CleanerFactory | None,
 ) -> list[asyncio.Task[None]]:
     """Start a worker's background tasks, which publish its gossip tag and clean and scan its site."""
     identity = service.identity
@@ -202,8 +171,8 @@ def _start_background_tasks(
             site_cleaner.run(),
             watch_site(identity.site, identity.kind, service.heartbeats.set_site_inventory),
         ]
-        if remote.open_cleaner is not None:
-            coroutines.append(site_cleaner.run(remote.open_cleaner))
+        if open_cleaner is not None:
+            coroutines.append(site_cleaner.run(open_cleaner))
     return [asyncio.create_task(coroutine) for coroutine in coroutines]
 
 

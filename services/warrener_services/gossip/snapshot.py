@@ -45,11 +45,6 @@ class MembershipSnapshot:
 
     members: Mapping[str, Member] = field(default_factory=lambda: MappingProxyType({}))
 
-    @property
-    def alive_names(self) -> frozenset[str]:
-        """The names of the members that are alive or still in the process of leaving."""
-        return frozenset(name for name, member in self.members.items() if is_alive(member))
-
 
 def is_alive(member: Member) -> bool:
     """Return whether a member appears to be running. A member that is leaving still counts as running."""

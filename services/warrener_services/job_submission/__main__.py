@@ -9,7 +9,7 @@ from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.runtime.service import run_service
 from warrener.worker.failover import FailoverCoordinator
-from warrener.worker.startup import RemoteTargetOptions, SlotGroup, run_worker
+from warrener.worker.startup import SlotGroup, run_worker
 from warrener_services.job_submission.factory import create_provider, get_served_targets, open_executor
 
 
@@ -22,10 +22,18 @@ async def run(settings: Settings, broker: Broker | None = None, slot_group: Slot
             failover = FailoverCoordinator(
                 store, SystemClock(), name=provider.worker, host=settings.host, lease_s=lease_s
             )
-        remote = RemoteTargetOptions(failover, provider.open_cleaner if provider.is_remote else None)
+        open_cleaner = provider.open_cleaner if provider.is_remote else None
         async with open_executor(provider, target) as executor:
             apps = get_served_targets(settings)
-            await run_worker(settings, broker, executor, apps=apps, slot_group=slot_group, remote=remote)
+            await run_worker(
+                settings,
+                broker,
+                executor,
+                apps=apps,
+                slot_group=slot_group,
+                failover=failover,
+                open_cleaner=open_cleaner,
+            )
 
 
 if __name__ == "__main__":

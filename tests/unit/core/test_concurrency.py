@@ -1,4 +1,4 @@
-"""Tests that asyncio tasks stop even if a library swallows their first cancellation."""
+"""Tests for the asyncio helpers, including that tasks stop even if a library swallows their first cancellation."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from warrener.core.concurrency import cancel_and_wait, raise_if_cancelled
+from warrener.core.concurrency import cancel_and_wait, raise_if_cancelled, unwrap_single_error, wait_for_event
 
 
 async def swallow_first_cancellation(started: asyncio.Event) -> None:
@@ -38,3 +38,17 @@ async def test_task_can_detect_swallowed_cancellation() -> None:
     with pytest.raises(asyncio.CancelledError):
         await task
     raise_if_cancelled()  # This does not raise, because the current task was not cancelled.
+
+
+async def test_waiting_for_event_returns_whether_it_was_set() -> None:
+    event = asyncio.Event()
+    assert not await wait_for_event(event, 0)
+    asyncio.get_running_loop().call_soon(event.set)
+    assert await wait_for_event(event, None)
+
+
+def test_only_group_with_one_error_is_unwrapped() -> None:
+    with pytest.raises(KeyError), unwrap_single_error():
+        raise ExceptionGroup("tasks", [KeyError()])
+    with pytest.raises(ExceptionGroup), unwrap_single_error():
+        raise ExceptionGroup("tasks", [KeyError(), ValueError()])

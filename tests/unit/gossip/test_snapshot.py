@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.membership import get_alive_names
 from warrener.membership.base import Member, MembershipChange, MemberStatus
 from warrener_services.gossip.snapshot import (
     MembershipEvent,
@@ -62,7 +63,7 @@ def test_events_are_sufficient_to_rebuild_new_snapshot(history, change):
     old = apply_changes(*history)
     new, events = apply_membership_change(old, change)
     rebuilt, _ = apply_membership_change(old, MembershipChange([event.member for event in events], is_snapshot=False))
-    assert rebuilt.alive_names == new.alive_names
+    assert get_alive_names(rebuilt) == get_alive_names(new)
     assert all(rebuilt.members[name] == stored for name, stored in new.members.items())
 
 
@@ -124,5 +125,5 @@ def test_member_missing_from_full_snapshot_is_forgotten(status):
 
 
 def test_leaving_member_counts_as_alive():
-    assert apply_changes(MembershipChange([member(MemberStatus.LEAVING)], is_snapshot=True)).alive_names == {"a"}
-    assert apply_changes(MembershipChange([member(MemberStatus.FAILED)], is_snapshot=True)).alive_names == set()
+    assert get_alive_names(apply_changes(MembershipChange([member(MemberStatus.LEAVING)], is_snapshot=True))) == {"a"}
+    assert get_alive_names(apply_changes(MembershipChange([member(MemberStatus.FAILED)], is_snapshot=True))) == set()

@@ -16,7 +16,7 @@ from warrener.core import task_queues
 from warrener.core.errors import InvalidMessageError
 from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.kinds import TaskKind
-from warrener.messages.base import MessageBody, decode, encode
+from warrener.messages.base import MessageBody, decode, encode, split_into_batches
 from warrener.messages.dispatches import Dispatch, DispatchBatch
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
 from warrener.messages.submissions import SubmitMessage
@@ -334,3 +334,9 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
     assert direct == DispatchBatch(**envelope, dispatches=proved, claim=False)
     assert decode("dispatches/1", encode(direct), DispatchBatch) == direct
     assert isinstance(claimed.issued_at, datetime)
+
+
+def test_batches_respect_both_limits_and_oversized_item_is_alone() -> None:
+    batches = split_into_batches([9, 1, 1, 1, 1, 4, 2], lambda size: size, max_items=3, max_size=5)
+    assert list(batches) == [[9], [1, 1, 1], [1, 4], [2]]
+    assert not list(split_into_batches("", len, max_items=3, max_size=5))

@@ -223,11 +223,11 @@ class CoroutineCall:
 
     def complete(self) -> None:
         """Deliver the call's result, unless the worker has already given up on it."""
-        runs_on = self.assignment.lingering_thread
+        lingering = self.assignment.lingering_thread
         if self._on_complete is not None:
             self._notify_complete(self.output, self.error)
-        elif runs_on is not None and not runs_on.done():
-            runs_on.set_result(None)
+        elif lingering is not None and not lingering.done():
+            lingering.set_result(None)
 
     def abandon(self) -> None:
         """Report the call as cancelled although it is still running, because it blocks or ignores cancellation."""
@@ -329,10 +329,7 @@ class _LoopThread:
 
     def _serve(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._wait_closed())
-
-    async def _wait_closed(self) -> None:
-        await self._closing.wait()
+            runner.run(self._closing.wait())
 
     def _interrupt(self, call: CoroutineCall) -> None:
         if call.task is not None:

@@ -26,7 +26,7 @@ from warrener.worker.executor import Assignment, LogWriter
 
 Stream = Literal["stdout", "stderr"]
 
-current_assignment: ContextVar[Assignment | None] = ContextVar("printing", default=None)
+current_assignment: ContextVar[Assignment | None] = ContextVar("current_assignment", default=None)
 """The attempt whose function is running in this context."""
 
 LOG_FORMAT = "%(levelname)s %(name)s: %(message)s"

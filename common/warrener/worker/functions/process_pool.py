@@ -187,8 +187,8 @@ class _CallProcess:
     async def _prepare(self) -> None:
         self._streams = await asyncio.open_connection(sock=self._socket)
         reply = await self._send_request(self._imports)
-        if "unable" in reply:
-            raise FunctionLoadError(reply["unable"])
+        if "load_error" in reply:
+            raise FunctionLoadError(reply["load_error"])
 
     async def _send_request(self, request: dict[str, Any]) -> dict[str, Any]:
         assert self._streams is not None

@@ -52,18 +52,15 @@ def last_progress() -> tuple[float | None, str] | None:
     assignment = _get_current_assignment()
     if assignment is not None:
         line = assignment.dispatch.progress
+    elif process_state.is_subprocess:
+        line = process_state.previous_progress_line
     else:
-        line = (
-            process_state.previous_progress_line
-            if process_state.is_subprocess
-            else os.environ.get("WARRENER_LAST_PROGRESS", "")
-        )
+        line = os.environ.get("WARRENER_LAST_PROGRESS", "")
     return parse_progress_line(line) if line else None
 
 
 def _get_current_assignment() -> Assignment | None:
     """Return the attempt whose function is running in this context, or `None` outside a worker process."""
-    # Avoid importing the module, so that a job does not have to load the worker's dependencies.
     # Look the module up instead of importing it, so that a job does not load the worker's libraries.
     log_capture = sys.modules.get("warrener.worker.functions.log_capture")
     return None if log_capture is None else log_capture.current_assignment.get()

@@ -99,7 +99,7 @@ class _CallServer:
         except BaseException as error:  # noqa: BLE001 - importing user code can raise anything
             from warrener.worker.results import format_exception
 
-            self.send({"unable": format_exception(error)})
+            self.send({"load_error": format_exception(error)})
             return
         self.send({"ready": True})
         process_state.progress_callback = self._send_progress

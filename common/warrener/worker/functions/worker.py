@@ -40,7 +40,7 @@ from warrener.worker.functions import process_state
 from warrener.worker.functions.event_loops import CompletionCallback, EventLoopPool
 from warrener.worker.functions.log_capture import capture_output, current_assignment
 from warrener.worker.functions.process_pool import CallProcessPool, FunctionLoadError, ProcessDiedError
-from warrener.worker.functions.thread_pool import DedicatedLoopCall, run_in_thread
+from warrener.worker.functions.thread_pool import CallThreadPool, DedicatedLoopCall, run_in_thread
 from warrener.worker.results import format_exception
 
 if TYPE_CHECKING:
@@ -213,7 +213,6 @@ class Worker:
             broker: The broker to use. By default, the one in the settings is used.
             slot_group: If given, this worker shares its slots with the other workers in that group.
         """
-        from warrener.worker.functions.thread_pool import CallThreadPool
         from warrener.worker.startup import run_worker
 
         threads = CallThreadPool(settings.slots)

@@ -72,11 +72,9 @@ class PeriodicSiteCleaner:
 
     @property
     def _interval_s(self) -> float:
-        return (
-            _MAX_INTERVAL_S
-            if self._retention_s is None
-            else min(_MAX_INTERVAL_S, max(_MIN_INTERVAL_S, self._retention_s / 24))
-        )
+        if self._retention_s is None:
+            return _MAX_INTERVAL_S
+        return min(_MAX_INTERVAL_S, max(_MIN_INTERVAL_S, self._retention_s / 24))
 
     async def run(self, open_remote: CleanerFactory | None = None) -> None:
         """Clean this site, or the remote one whose cleaner `open_remote` opens, until cancelled.
@@ -101,11 +99,9 @@ class PeriodicSiteCleaner:
 
         def clean_with_lock(thread: _CleanupThread) -> list[Removal]:
             with _try_cleanup_lock(self._site.root, self._interval_s / 2) as acquired:
-                return (
-                    self._clean(SiteCleaner(self._site, self._build_run_lookup(thread), on_file=thread.step))
-                    if acquired
-                    else []
-                )
+                if not acquired:
+                    return []
+                return self._clean(SiteCleaner(self._site, self._build_run_lookup(thread), on_file=thread.step))
 
         return await _CleanupThread().run(clean_with_lock)
 

@@ -14,7 +14,7 @@ import structlog
 from warrener.core.clock import Clock
 from warrener.messages.dispatches import SlotLimit
 from warrener.worker.host.load import HostSample, LoadThresholds, LoadThrottle
-from warrener.worker.persistence.spool import WorkerStateStore
+from warrener.worker.persistence.spool import WorkerStorage
 from warrener.worker.slots import SlotPool
 
 SAMPLE_INTERVAL_S = 1.0
@@ -28,7 +28,7 @@ class SlotLimiter:
     def __init__(
         self,
         slots: SlotPool,
-        state_store: WorkerStateStore,
+        storage: WorkerStorage,
         clock: Clock,
         *,
         thresholds: Callable[[], LoadThresholds] | None,
@@ -36,7 +36,7 @@ class SlotLimiter:
         on_change: Callable[[], None],
     ) -> None:
         """Create the limiter. If `thresholds` is `None`, the host's load is ignored."""
-        self._slots, self._state_store, self._clock, self._on_change = slots, state_store, clock, on_change
+        self._slots, self._storage, self._clock, self._on_change = slots, storage, clock, on_change
         self._sample_host = sample_host
         self._throttle = LoadThrottle(thresholds) if thresholds else None
         self.limit: int | None = None
@@ -44,7 +44,7 @@ class SlotLimiter:
 
     async def load(self) -> None:
         """Apply the limit that an earlier worker process saved. Raises `OSError` if it cannot be read."""
-        saved = await self._state_store.load_limit()
+        saved = await self._storage.load_limit()
         if saved is not None and saved.slots is not None:
             log.info("applying saved slot limit", slots=saved.slots, reason=saved.reason)
             self.limit = saved.slots
@@ -62,7 +62,7 @@ class SlotLimiter:
         self._apply()
         self._on_change()
         try:
-            await self._state_store.save_limit(limit)
+            await self._storage.save_limit(limit)
         except OSError as error:  # After a restart, the worker then accepts work until a scheduler repeats the limit.
             log.warning("cannot save the slot limit", error=str(error))
 

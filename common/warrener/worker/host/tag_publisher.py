@@ -57,7 +57,7 @@ class TagPublisher:
                 await asyncio.sleep(PUBLISH_INTERVAL_S)
         finally:
             if published is not None:
-                await self._set_tag(None)
+                await self._remove_tag()
 
     async def _read_published_tag(self) -> str | None:
         """Return the tag that the agent currently has for this worker."""
@@ -93,9 +93,9 @@ class TagPublisher:
                 return text
         return None
 
-    async def _set_tag(self, text: str | None) -> None:
+    async def _remove_tag(self) -> None:
         try:
-            await self._membership.set_tags({self._key: text})
+            await self._membership.set_tags({self._key: None})
         except (MembershipUnavailableError, InvalidRequestError) as error:
             self._warn(error, "cannot publish this worker's gossip tag")
 

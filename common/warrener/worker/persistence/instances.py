@@ -26,7 +26,7 @@ from warrener.fs.safe_io import close_on_fork, try_lock
 from warrener.messages.heartbeats import EndedInstance
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.journal import AttemptJournal
-from warrener.worker.persistence.spool import WorkerStateStore
+from warrener.worker.persistence.spool import WorkerStorage
 
 ENDED_INSTANCE_ANNOUNCEMENTS = 5
 """The number of heartbeats that announce the earlier instances. One is not enough, because a grant may arrive late."""
@@ -37,8 +37,8 @@ log = structlog.get_logger("warrener.worker")
 class InstanceHistory:
     """The tokens of the current worker instance and of the earlier ones."""
 
-    def __init__(self, identity: WorkerIdentity, state_store: WorkerStateStore) -> None:
-        self._identity, self._state_store = identity, state_store
+    def __init__(self, identity: WorkerIdentity, storage: WorkerStorage) -> None:
+        self._identity, self._storage = identity, storage
         self._previous: list[EndedInstance] = []
         self.journal = AttemptJournal()
         self._current: EndedInstance | None = None
@@ -54,10 +54,10 @@ class InstanceHistory:
         """Load the tokens of earlier instances, and open the journal. Raises `OSError` on failure."""
         self._previous = [
             instance
-            for instance in await self._state_store.list_instances()
+            for instance in await self._storage.list_instances()
             if instance.instance_id != self._identity.instance_id
         ]
-        self.journal.open(await self._state_store.open_journal())
+        self.journal.open(await self._storage.open_journal())
         if self.journal.interrupted:
             tasks = [interrupted.task_name for interrupted in self.journal.interrupted[:10]]
             log.warning("previous worker process died while running tasks", worker=self._identity.name, tasks=tasks)
@@ -70,7 +70,7 @@ class InstanceHistory:
             run=ref.run, n=ref.n, attempt=ref.attempt, instance_id=self._identity.instance_id, token=token
         )
         try:
-            await self._state_store.save_instance(self._current)
+            await self._storage.save_instance(self._current)
         # After a restart, this instance's attempts are then requeued only when their leases expire.
         except OSError as error:
             log.warning("cannot save the worker instance token", worker=self._identity.name, error=str(error))
@@ -81,7 +81,7 @@ class InstanceHistory:
         if self._current is not None:
             self._current = self._current.model_copy(update={"graceful": True})
             with suppress(OSError):  # If this fails, the shutdown counts as a crash.
-                await self._state_store.save_instance(self._current)
+                await self._storage.save_instance(self._current)
 
     def list_ended(self, *, leaving: bool) -> list[EndedInstance]:
         """Return the ended instances, with their interrupted attempts. With `leaving`, include the current instance."""
@@ -93,7 +93,7 @@ class InstanceHistory:
         self.journal.clear_interrupted()
         announced, self._previous = self._previous, []
         try:
-            await self._state_store.delete_instances([instance.instance_id for instance in announced])
+            await self._storage.delete_instances([instance.instance_id for instance in announced])
         except OSError as error:  # The next instance then announces them again.
             log.warning(
                 "cannot delete the tokens of earlier worker instances", worker=self._identity.name, error=str(error)

@@ -107,16 +107,10 @@ class AttemptJournal:
 def read_interrupted_attempts(directory: Path) -> list[InterruptedAttempt]:
     """Return the interrupted attempts from the journal in a spool directory, or none if it is unreadable."""
     try:
-        return [
-            interrupted
-            for _, interrupted in _read_entries(
-                bytearray(
-                    read_regular_file(get_journal_path(directory), JOURNAL_SIZE_BYTES).ljust(JOURNAL_SIZE_BYTES, b"\0")
-                )
-            )
-        ]
+        content = read_regular_file(get_journal_path(directory), JOURNAL_SIZE_BYTES)
     except OSError:
         return []
+    return [interrupted for _, interrupted in _read_entries(bytearray(content.ljust(JOURNAL_SIZE_BYTES, b"\0")))]
 
 
 def _read_entries(buffer: JournalBuffer) -> Iterator[tuple[int, InterruptedAttempt]]:

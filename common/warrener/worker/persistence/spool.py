@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterable, Sequence
-from concurrent.futures import Executor
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -39,7 +38,7 @@ log = structlog.get_logger("warrener.worker")
 
 
 class SpoolEntry(MessageModel):
-    """A report, with its worker and instance ID. The log chunks in `printed` must be sent before the report."""
+    """A report, with its worker and instance ID. The log chunks must be sent before the report."""
 
     worker: WorkerNameText
     instance_id: InstanceIdText
@@ -51,24 +50,23 @@ class SpoolEntry(MessageModel):
         return self.report.ref
 
 
-class ReportSpool(Protocol):
-    """Stores reports durably. Once `put` has returned, a report survives any crash. Failures raise `OSError`."""
+class WorkerStorage(Protocol):
+    """All persistent storage of a worker. Failures raise `OSError`.
+
+    A worker uses its spool directory at the site. The simulation replaces that with storage in memory.
+    """
 
     async def load(self) -> Sequence[SpoolEntry]:
         """Return all stored reports."""
         ...
 
     async def put(self, entries: Sequence[SpoolEntry]) -> None:
-        """Store reports, replacing any earlier entry for the same attempt."""
+        """Store reports so that they survive any crash, replacing any earlier entry for the same attempt."""
         ...
 
     async def delete(self, refs: Sequence[AttemptRef]) -> None:
         """Delete the reports of these attempts, ignoring those that do not exist."""
         ...
-
-
-class WorkerStateStore(Protocol):
-    """Stores the state that a worker needs after a restart. Failures raise `OSError`."""
 
     async def list_instances(self) -> Sequence[EndedInstance]:
         """Return the saved instance tokens (see `warrener.worker.persistence.instances`)."""
@@ -95,48 +93,42 @@ class WorkerStateStore(Protocol):
         ...
 
 
-class WorkerStorage(ReportSpool, WorkerStateStore, Protocol):
-    """All persistent storage of a worker, which is normally its spool directory at the site."""
-
-
 class DirectorySpool:
     """Storage in a directory. Disk I/O runs in threads, and entries stored together share the directory's syncs."""
 
-    def __init__(self, directory: Path, executor: Executor | None = None) -> None:
+    def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._executor = executor
 
     async def load(self) -> Sequence[SpoolEntry]:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, self._load)
+        return await asyncio.to_thread(self._load)
 
     async def put(self, entries: Sequence[SpoolEntry]) -> None:
         parts = [entries[first::_WRITER_THREADS] for first in range(min(_WRITER_THREADS, len(entries)))]
-        loop = asyncio.get_running_loop()
-        writing = [loop.run_in_executor(self._executor, self._put, part) for part in parts]
+        writing = [asyncio.to_thread(self._put, part) for part in parts]
         for done in await asyncio.gather(*writing, return_exceptions=True):
             if isinstance(done, BaseException):
                 raise done
 
     async def delete(self, refs: Sequence[AttemptRef]) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._delete, refs)
+        await asyncio.to_thread(self._delete, refs)
 
     async def list_instances(self) -> Sequence[EndedInstance]:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, self._list_instances)
+        return await asyncio.to_thread(self._list_instances)
 
     async def save_instance(self, instance: EndedInstance) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._save_instance, instance)
+        await asyncio.to_thread(self._save_instance, instance)
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._delete_instances, instance_ids)
+        await asyncio.to_thread(self._delete_instances, instance_ids)
 
     async def open_journal(self) -> JournalBuffer:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, open_journal, self._directory)
+        return await asyncio.to_thread(open_journal, self._directory)
 
     async def load_limit(self) -> SlotLimit | None:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, self._load_limit)
+        return await asyncio.to_thread(self._load_limit)
 
     async def save_limit(self, limit: SlotLimit) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._save_limit, limit)
+        await asyncio.to_thread(self._save_limit, limit)
 
     def _load_limit(self) -> SlotLimit | None:
         path = self._directory / "limit" / "limit.json"

@@ -7,14 +7,11 @@ of schedulers that are currently down.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
 from typing import Literal
 
 from cachetools import FIFOCache
 
-from warrener.broker.topology import CONTROL_EXCHANGE
-from warrener.core.clock import Clock
 from warrener.core.concurrency import wait_for_event
 from warrener.core.kinds import TaskKind
 from warrener.messages.dispatches import LeaseExtension, SchedulerReply
@@ -23,38 +20,18 @@ from warrener.messages.heartbeats import (
     EndedInstance,
     Heartbeat,
     HeldAttempt,
-    HostAttributes,
     LostQueue,
 )
 from warrener.worker.host.site_inventory import SiteInventory
 from warrener.worker.host.slot_limiter import SlotLimiter
-from warrener.worker.instance import WorkerInstance
+from warrener.worker.instance import WorkerDependencies, WorkerInstance
 from warrener.worker.models import MAX_INITIAL_SEQUENCE, to_held_attempt, to_progress_report
 from warrener.worker.persistence.instances import ENDED_INSTANCE_ANNOUNCEMENTS, InstanceHistory
 from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.protocol.reports import SpooledReportSender
 from warrener.worker.slots import SlotPool
 
 _LOST_QUEUE_REPORT_WINDOW_S = 40.0
-
-
-class LostQueueTracker:
-    """Remembers when each task queue was last found to be missing from the broker."""
-
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._lost_s: dict[str, float] = {}
-
-    def add(self, task_queue: str) -> None:
-        """Record that a task queue has been deleted."""
-        self._lost_s[task_queue] = self._clock.uptime_s()
-
-    def list_recent(self) -> list[LostQueue]:
-        """Return the recently lost task queues, for the next heartbeat."""
-        now_s = self._clock.uptime_s()
-        self._lost_s = {
-            task_queue: at_s for task_queue, at_s in self._lost_s.items() if now_s - at_s <= _LOST_QUEUE_REPORT_WINDOW_S
-        }
-        return [LostQueue(task_queue=task_queue, ago_s=now_s - at_s) for task_queue, at_s in self._lost_s.items()]
 
 
 MAX_INTERVAL_S = 10.0
@@ -68,51 +45,37 @@ _MAX_TRACKED_HEARTBEATS = 1000
 _RETRY_S = 2.0
 
 
-@dataclass(frozen=True, slots=True)
-class HeartbeatSources:
-    """The sources of a heartbeat's content, other than the running attempts.
-
-    `spooled` returns the attempts whose reports have not been acknowledged yet.
-    """
-
-    slots: SlotPool
-    slot_limiter: SlotLimiter
-    spooled: Callable[[], Iterable[HeldAttempt]]
-    load: Callable[[], float]
-    attributes: HostAttributes
-
-
 class HeartbeatSender:
     """Sends the heartbeats of one worker instance. `lease_s` is the lease duration from the settings."""
 
     def __init__(
         self,
         instance: WorkerInstance,
+        dependencies: WorkerDependencies,
+        *,
         leases: LeaseTracker,
         history: InstanceHistory,
-        sources: HeartbeatSources,
+        slots: SlotPool,
+        slot_limiter: SlotLimiter,
+        spooled_reports: SpooledReportSender,
         lease_s: float,
     ) -> None:
-        self._instance, self._leases, self._history, self._sources, self._lease_s = (
-            instance,
-            leases,
-            history,
-            sources,
-            lease_s,
-        )
-        self.digest = sources.attributes.digest
+        self._instance, self._dependencies, self._lease_s = instance, dependencies, lease_s
+        self._leases, self._history, self._spooled_reports = leases, history, spooled_reports
+        self._slots, self._slot_limiter = slots, slot_limiter
+        self.digest = dependencies.attributes.digest
         self.member = instance.identity.member
         """The name of the local gossip agent, once it is known. It may change."""
         self.site_dir_id = ""
         """The ID of the site directory, once it is known."""
-        self.get_standby_hosts: Callable[[], Sequence[str]] = tuple
-        """Returns the hosts of the standby workers with the same name."""
+
         self.state: Literal["up", "draining", "leaving"] = "up"
         self.recovery_complete = False
         """Whether all attempts of earlier instances were recovered. If so, every unlisted attempt has stopped."""
         self._include_attributes = True
         self._site_inventory = SiteInventory(None, {})
-        self._lost_queues = LostQueueTracker(instance.clock)
+        self._queues_lost_s: dict[str, float] = {}
+        """When each task queue was last found to be missing from the broker."""
         self._seq = instance.rng.randrange(MAX_INITIAL_SEQUENCE)  # Random, so that other clients cannot guess it.
         self._announcement_count = 0
         """The number of heartbeats that have announced the earlier instances."""
@@ -144,7 +107,7 @@ class HeartbeatSender:
 
     def report_lost_queue(self, task_queue: str) -> None:
         """Notify the schedulers immediately that a task queue has been deleted."""
-        self._lost_queues.add(task_queue)
+        self._queues_lost_s[task_queue] = self._instance.clock.uptime_s()
         self.trigger()
 
     def trigger(self) -> None:
@@ -200,7 +163,8 @@ class HeartbeatSender:
     async def _send(self, attempts: list[HeldAttempt], ended: list[EndedInstance], *, total: int) -> bool:
         self._seq += 1
         self._sent_s[self._seq] = self._instance.clock.uptime_s()
-        identity, sources, include_attributes = self._instance.identity, self._sources, self._include_attributes
+        identity, include_attributes = self._instance.identity, self._include_attributes
+        failover = self._dependencies.failover
         body = Heartbeat(
             worker=identity.name,
             instance_id=identity.instance_id,
@@ -210,22 +174,22 @@ class HeartbeatSender:
             site=identity.site.name,
             host=identity.host,
             member=self.member,
-            slots=sources.slots.offered,
-            free=max(0, sources.slots.available),
-            load=max(0.0, sources.load()),
-            withheld=sources.slot_limiter.withheld_by_load,
-            limit=sources.slot_limiter.limit,
+            slots=self._slots.offered,
+            free=max(0, self._slots.available),
+            load=max(0.0, self._dependencies.load()),
+            withheld=self._slot_limiter.withheld_by_load,
+            limit=self._slot_limiter.limit,
             state=self.state,
             attempts=attempts,
             unlisted=total - len(attempts),
             ended_instances=ended,
             digest=self.digest,
-            attributes=sources.attributes if include_attributes else None,
-            lost_queues=self._lost_queues.list_recent(),
+            attributes=self._dependencies.attributes if include_attributes else None,
+            lost_queues=self._list_lost_queues(),
             supports_isolation=identity.kind is TaskKind.CALL,
             detached_jobs=identity.detached_jobs,
             needs_instance_token=identity.detached_jobs and self._history.needs_token,
-            standby_hosts=list(self.get_standby_hosts()),
+            standby_hosts=list(failover.get_standby_hosts()) if failover else [],
             site_dir_id=self.site_dir_id,
             dedicated=list(identity.dedicated),
             cached=self._site_inventory.cached,
@@ -233,26 +197,30 @@ class HeartbeatSender:
         )
         try:
             async with asyncio.timeout(self._get_interval_s()):
-                arrived = await self._instance.publisher.send(
-                    CONTROL_EXCHANGE, "heartbeat", body, durable=False, mandatory=False
-                )
+                arrived = await self._instance.publisher.send_control("heartbeat", body)
         except TimeoutError:
             return False
         if arrived and include_attributes:
             self._include_attributes = False
         return arrived
 
+    def _list_lost_queues(self) -> list[LostQueue]:
+        now_s = self._instance.clock.uptime_s()
+        return [
+            LostQueue(task_queue=task_queue, ago_s=now_s - lost_s)
+            for task_queue, lost_s in self._queues_lost_s.items()
+            if now_s - lost_s <= _LOST_QUEUE_REPORT_WINDOW_S
+        ]
+
     def _list_held_attempts(self) -> list[HeldAttempt]:
         """List the attempts that must not be requeued: running ones, and finished ones without a receipt."""
-        listed = {held.ref: held for held in self._sources.spooled()}
+        listed = {held.ref: held for held in self._spooled_reports.iter_held_attempts()}
         for attempt in self._leases.held.values():
-            ref = attempt.ref
-            held = to_held_attempt(
-                ref, attempt.assignment.token, attempt.assignment.instance_id, self._instance.identity
-            )
-            if attempt.assignment.progress is not None:
-                held = held.model_copy(update={"progress": to_progress_report(attempt.assignment.progress)})
-            listed[ref] = held
+            assignment = attempt.assignment
+            held = to_held_attempt(attempt.ref, assignment.token, assignment.instance_id, self._instance.identity)
+            if assignment.progress is not None:
+                held = held.model_copy(update={"progress": to_progress_report(assignment.progress)})
+            listed[attempt.ref] = held
         return list(listed.values())
 
     async def _wait_until_due(self, pause_s: float) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
 
 import structlog
 
@@ -98,20 +97,20 @@ class LeaseTracker:
         except Exception as error:
             log.exception("executor failed to extend a lease", attempt=str(attempt.ref), error=str(error))
 
-    async def enforce_expiry(self, on_expired: Callable[[ActiveAttempt], None]) -> None:
-        """Call `on_expired` for each attempt whose lease is about to expire. Runs until cancelled.
+    async def enforce_expiry(self) -> None:
+        """Stop each attempt whose lease is about to expire. Runs until cancelled.
 
         Attempts that would not be retried elsewhere (`on_lost` is `hold` or `fail`) keep running.
         """
         while True:
             self._changed.clear()
-            remaining_s = self._expire_leases(on_expired)
+            remaining_s = self._expire_leases()
             # Check every second, because the loop's clock stops while the host is suspended but leases do not.
             pause_s = None if remaining_s is None else max(0.01, min(remaining_s, 1.0))
             self._next_check_s = math.inf if pause_s is None else self._instance.clock.uptime_s() + pause_s
             await wait_for_event(self._changed, pause_s)
 
-    def _expire_leases(self, on_expired: Callable[[ActiveAttempt], None]) -> float | None:
+    def _expire_leases(self) -> float | None:
         now_s = self._instance.clock.uptime_s()
         nearest_s: float | None = None
         for attempt in list(self.held.values()):
@@ -121,7 +120,7 @@ class LeaseTracker:
             if fence_s <= now_s:
                 log.warning("stopped an attempt: no scheduler extended its lease", attempt=str(attempt.ref))
                 del self.held[attempt.ref]
-                on_expired(attempt)
+                attempt.stop("revoked")
             else:
                 nearest_s = fence_s - now_s if nearest_s is None else min(nearest_s, fence_s - now_s)
         return nearest_s

@@ -27,7 +27,7 @@ from warrener.runtime.crash_points import crash_point
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.instance import WorkerInstance
 from warrener.worker.models import ActiveAttempt, DispatchDelivery, ack_finished_deliveries, to_held_attempt
-from warrener.worker.persistence.spool import ReportSpool, SpoolEntry
+from warrener.worker.persistence.spool import SpoolEntry, WorkerStorage
 from warrener.worker.protocol.log_sender import LogSender, count_chars
 
 MAX_REPORTS_PER_BATCH = 200
@@ -169,7 +169,7 @@ class SpooledReportSender:
     """Spools the reports of claimed attempts and resends them until a receipt arrives for any worker instance."""
 
     def __init__(
-        self, instance: WorkerInstance, spool: ReportSpool, executor: TaskExecutor, log_sender: LogSender
+        self, instance: WorkerInstance, spool: WorkerStorage, executor: TaskExecutor, log_sender: LogSender
     ) -> None:
         self._instance, self._spool, self._executor, self._log_sender = instance, spool, executor, log_sender
         self._entries: dict[AttemptRef, _PendingReport] = {}

@@ -9,7 +9,7 @@ from warrener.core.clock import SystemClock
 from warrener.messages.dispatches import SlotLimit
 from warrener.worker.host.load import HostSample, LoadThresholds
 from warrener.worker.host.slot_limiter import SlotLimiter
-from warrener.worker.persistence.spool import DirectorySpool, ReportSpool
+from warrener.worker.persistence.spool import DirectorySpool, WorkerStorage
 from warrener.worker.slots import SlotPool
 
 
@@ -23,7 +23,9 @@ class ChangeCounter:
         self.times += 1
 
 
-def make_limiter(slots: SlotPool, spool: ReportSpool, changes: ChangeCounter, memory_free: float = 0.5) -> SlotLimiter:
+def make_limiter(
+    slots: SlotPool, spool: WorkerStorage, changes: ChangeCounter, memory_free: float = 0.5
+) -> SlotLimiter:
     return SlotLimiter(
         slots, spool, SystemClock(), thresholds=lambda: LoadThresholds(3, 8, 0.08, 0.03),
         sample_host=lambda: HostSample(0, 2, memory_free), on_change=changes,

@@ -13,17 +13,17 @@ from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.instances import InstanceHistory
-from warrener.worker.persistence.spool import DirectorySpool, ReportSpool
+from warrener.worker.persistence.spool import DirectorySpool, WorkerStorage
 
 REF = AttemptRef(RunId("0" * 16), 0, 1)
 
 
 @pytest.fixture(params=["directory", "memory"])
-def spool(request: pytest.FixtureRequest, tmp_path: Path) -> ReportSpool:
+def spool(request: pytest.FixtureRequest, tmp_path: Path) -> WorkerStorage:
     return DirectorySpool(tmp_path / "spool") if request.param == "directory" else MemorySpool()
 
 
-async def start_instance(spool: ReportSpool, instance_id: str) -> InstanceHistory:
+async def start_instance(spool: WorkerStorage, instance_id: str) -> InstanceHistory:
     identity = WorkerIdentity(
         WorkerName("job-a"), InstanceId(instance_id), TaskKind.JOB, (), SiteLayout("s", Path("/nowhere")), 1, "h"
     )

@@ -240,12 +240,9 @@ class SerfClient:
         """Mark a failed member as having left."""
         await self._request("force-leave", {"Node": name})
 
-    async def send_event(self, name: str, payload: bytes = b"", *, coalesce: bool = False) -> None:
-        """Send a user event, which is delivered at most once.
-
-        With `coalesce`, only the latest of several events with the same name is delivered.
-        """
-        await self._request("event", {"Name": name, "Payload": payload, "Coalesce": coalesce})
+    async def send_event(self, name: str, payload: bytes = b"") -> None:
+        """Send a user event, which is delivered at most once."""
+        await self._request("event", {"Name": name, "Payload": payload, "Coalesce": False})
 
     async def get_stats(self) -> dict[str, dict[str, str]]:
         """Return the agent's statistics by section. The agent's own name is at `["agent"]["name"]`."""
