@@ -17,6 +17,7 @@ from warrener.fs.safe_io import read_text_limited
 from warrener.scheduling.retries import parse_duration
 from warrener.workflow.loader import load_workflow, parse_yaml
 from warrener.workflow.spec.params import STRING_PARAM_TYPES
+from warrener_services.cli.options import open_client
 
 if TYPE_CHECKING:
     from warrener.core.validation import Problem
@@ -42,12 +43,10 @@ def read_definition(
 
 def read_and_upload(file: str, directory: Path | None, env: str | None) -> WorkflowDefinition:
     """Load a workflow with the values for `env`, and upload `directory` to the gateway as its code package."""
-    from warrener.client.sync_client import Client
-
     with prepare_attachments(directory, env) as attachments:
         definition = read_definition(file, attachments=attachments)
     if attachments.package is not None:
-        with Client() as client:
+        with open_client() as client:
             client.upload_package(attachments.package)
     return definition
 

@@ -80,9 +80,7 @@ def list_archived(*, directory: ArchiveDirOption = None, as_json: JsonOption = F
 
     Example: warrener admin archive list
     """
-    from warrener.maintenance.archive import ArchiveReader
-
-    archived = ArchiveReader(_get_archive_dir(directory))
+    archived = _open_archive(directory)
     found = dict(archived.iter_runs())
     if as_json:
         print_json(list(found.values()))
@@ -108,9 +106,7 @@ def show(
 
     Example: warrener admin archive show 1kz0c9x2m4n6p8q0
     """
-    from warrener.maintenance.archive import ArchiveReader
-
-    archived = ArchiveReader(_get_archive_dir(directory))
+    archived = _open_archive(directory)
     rows = archived.read_run(run)
     for row in rows:
         typer.echo(json.dumps(row, ensure_ascii=False))
@@ -135,9 +131,7 @@ def export(
 
     Example: warrener admin archive export --workflow plots > plots.jsonl
     """
-    from warrener.maintenance.archive import ArchiveReader
-
-    archived = ArchiveReader(_get_archive_dir(directory))
+    archived = _open_archive(directory)
     for _, rows in _select_runs(archived, runs, workflow, since, until):
         for row in rows:
             typer.echo(json.dumps(row, ensure_ascii=False))
@@ -160,11 +154,9 @@ def restore(
 
     Example: warrener admin archive restore 1kz0c9x2m4n6p8q0
     """
-    from warrener.maintenance.archive import ArchiveReader
-
     if not (runs or workflow or since or until):
         raise InvalidRequestError("select the runs to restore by ID, or with --workflow, --since or --until")
-    archived = ArchiveReader(_get_archive_dir(directory))
+    archived = _open_archive(directory)
     _restore_runs(_select_runs(archived, runs, workflow, since, until), as_json=as_json)
     _report_corruption(archived.corruptions)
 
@@ -283,3 +275,9 @@ def _get_archive_dir(given: Path | None) -> Path:
     from warrener.config.settings import Settings
 
     return given or Settings.read().archive_dir
+
+
+def _open_archive(directory: Path | None) -> ArchiveReader:
+    from warrener.maintenance.archive import ArchiveReader
+
+    return ArchiveReader(_get_archive_dir(directory))

@@ -133,7 +133,10 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
     from warrener.maintenance.site_cleanup import SiteCleaner
 
     with open_client() as client:
-        get_statuses = _build_run_end_lookup(client.list_run_completions)
+
+        def get_statuses(runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
+            return {completion.run: completion for completion in client.list_run_completions(list(runs))}
+
         if remote is None:
             site = SiteLayout(settings.site, settings.site_dir)
             yield SiteCleaner(site, get_statuses, on_file=_create_progress_callback())
@@ -165,13 +168,6 @@ def parse_retention(older_than: str | None, keep_free: str | None, max_size: str
         )
     except ValueError as error:
         raise InvalidRequestError(str(error)) from None
-
-
-def _build_run_end_lookup(
-    list_run_completions: Callable[[Sequence[str]], list[RunCompletion]],
-) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletion]]:
-    """Return a function that asks the gateway which runs have finished. If it fails, nothing is deleted."""
-    return lambda runs: {end.run: end for end in list_run_completions(list(runs))}
 
 
 def _create_progress_callback() -> Callable[[], None]:

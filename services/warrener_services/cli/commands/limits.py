@@ -12,6 +12,7 @@ from warrener_services.cli.formatting.terminal import (
     format_age,
     print_json,
     print_line,
+    print_list,
     print_result,
     print_stderr,
     print_table,
@@ -55,29 +56,15 @@ def list_limits(*, as_json: JsonOption = False) -> None:
     """
     with open_client() as client:
         found = client.list_limits()
-    if as_json:
-        print_json(found)
-    elif not found:
-        print_line("There are no limits. To create one: warrener admin limits set licence 5")
-    else:
-        print_table(
-            ("NAME", "MAX", "RATE", "IN USE", "WAITING", "BY", "REASON"),
-            [
-                (
-                    item.name,
-                    _format_maximum(item.maximum),
-                    item.rate,
-                    str(item.used),
-                    str(item.waiting),
-                    item.by,
-                    item.reason,
-                )
-                for item in found
-            ],
-            right=("MAX", "RATE", "IN USE", "WAITING"),
-        )
-        if any(item.name.startswith("quota:") for item in found):
-            print_line(UNVERIFIED_OWNER_NOTE)
+    rows = [
+        (item.name, _format_maximum(item.maximum), item.rate, str(item.used), str(item.waiting), item.by, item.reason)
+        for item in found
+    ]
+    numbers = ("MAX", "RATE", "IN USE", "WAITING")
+    empty = "There are no limits. To create one: warrener admin limits set licence 5"
+    print_list(found, ("NAME", *numbers, "BY", "REASON"), rows, right=numbers, empty=empty, as_json=as_json)
+    if not as_json and any(item.name.startswith("quota:") for item in found):
+        print_line(UNVERIFIED_OWNER_NOTE)
 
 
 @limits.command("set")
@@ -189,11 +176,8 @@ def delete_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     """
     with open_client() as client:
         done = client.remove_limit(name)
-    if as_json:
-        print_json(done)
-    else:
-        waiting = f" Tasks waiting for it: {done.waiting}." if done.waiting else ""
-        print_line(f"Deleted the limit {name}.{waiting}")
+    waiting = f" Tasks waiting for it: {done.waiting}." if done.waiting else ""
+    print_result(done, f"Deleted the limit {name}.{waiting}", as_json=as_json)
 
 
 def _format_maximum(maximum: int | None) -> str:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener_services.cli.commands.clean import (
     DryRunOption,
     KeepFreeOption,
@@ -17,8 +18,22 @@ from warrener_services.cli.commands.clean import (
     clean_site,
     parse_retention,
 )
+from warrener_services.cli.formatting.terminal import (
+    format_age,
+    print_json,
+    print_line,
+    print_result,
+    print_stderr,
+    print_table,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import (
+    JsonOption,
+    PreviewChangesOption,
+    PublicReasonOption,
+    open_client,
+    parse_duration_option,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -56,11 +71,9 @@ def list_targets(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin targets list
     """
-    from warrener.client.sync_client import Client
     from warrener.workflow.targets_config import parse_targets_config
-    from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_stderr, print_table
 
-    with Client() as client:
+    with open_client() as client:
         found = client.get_targets()
     targets_config = parse_targets_config(found.file)
     if as_json:
@@ -92,42 +105,34 @@ def list_targets(*, as_json: JsonOption = False) -> None:
 def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The targets file (YAML).")],
     *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
+    dry_run: PreviewChangesOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Validate a targets file and replace the current one with it.
 
     Example: warrener admin targets apply targets.yaml --dry-run
     """
-    from warrener.client.sync_client import Client
     from warrener.workflow.loader import load_config_file
     from warrener.workflow.targets_config import parse_targets_config
     from warrener_services.cli.admin_files import apply_admin_file
 
     desired = load_config_file(file, parse_targets_config)
-    with Client() as client:
+    with open_client() as client:
         apply_admin_file(desired, client.get_targets(), None if dry_run else client.apply_targets, as_json=as_json)
 
 
 @targets.command("show")
-def show(
-    name: TargetArgument,
-    *,
-    as_json: JsonOption = False,
-) -> None:
+def show(name: TargetArgument, *, as_json: JsonOption = False) -> None:
     """Show the definition of a target and its applications.
 
     Example: warrener admin targets show hpc
     """
     import yaml
 
-    from warrener.client.sync_client import Client
-    from warrener.core.errors import NotFoundError
     from warrener.core.validation import format_name, suggest_name
     from warrener.workflow.targets_config import parse_targets_config
-    from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    with Client() as client:
+    with open_client() as client:
         file = client.get_targets().file
     names = _list_target_names(parse_targets_config(file))
     if name not in names:
@@ -136,32 +141,25 @@ def show(
         application: places[name] for application, places in file.get("applications", {}).items() if name in places
     }
     description = {"target": name, **file.get("targets", {}).get(name, {}), "applications": applications}
-    if as_json:
-        print_json(description)
-    else:
-        print_line(yaml.safe_dump(description, sort_keys=False, allow_unicode=True).rstrip())
+    print_result(
+        description, yaml.safe_dump(description, sort_keys=False, allow_unicode=True).rstrip(), as_json=as_json
+    )
 
 
 @targets.command("pause")
 def pause(
     name: TargetArgument,
     *,
-    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
+    reason: PublicReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
     """Stop sending jobs to a target. Running jobs continue.
 
     Example: warrener admin targets pause hpc --reason "new disks"
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.pause_target(name, reason=reason)
-    if as_json:
-        print_json(done)
-    else:
-        print_line(f"Target {name} is paused. To resume it: warrener admin targets resume {name}")
+    print_result(done, f"Target {name} is paused. To resume it: warrener admin targets resume {name}", as_json=as_json)
 
 
 @targets.command("resume")
@@ -170,15 +168,9 @@ def resume(name: TargetArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener admin targets resume hpc
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.resume_target(name)
-    if as_json:
-        print_json(done)
-    else:
-        print_line(f"Target {name} is resumed.")
+    print_result(done, f"Target {name} is resumed.", as_json=as_json)
 
 
 @targets.command("trust")
@@ -213,15 +205,10 @@ def check(
 
     Example: warrener admin targets check --job
     """
-    from warrener.core.errors import InvalidRequestError
-    from warrener.scheduling.retries import parse_duration
     from warrener_services.cli.doctor.runner import report_findings
     from warrener_services.cli.doctor.targets import check_target
 
-    try:
-        within_s = parse_duration(wait).total_seconds()
-    except ValueError as error:
-        raise InvalidRequestError(f"--wait: {error}") from None
+    within_s = parse_duration_option("--wait", wait).total_seconds()
     for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     found = check_target(_load_target_settings(name), job_timeout_s=within_s if job else None)
@@ -250,7 +237,6 @@ def clean(
 def _load_target_settings(name: str | None) -> Settings:
     """Return the local settings. Raise `InvalidRequestError` if they are not for the named target."""
     from warrener.config.settings import Settings
-    from warrener.core.errors import InvalidRequestError
     from warrener.core.task_queues import LOCAL_TARGET
     from warrener.core.validation import format_name
     from warrener.runtime.logs import configure_logs

@@ -282,12 +282,11 @@ def logs(
     as_json: JsonOption = False,
 ) -> None:
     """Show the log of a task."""
-    from warrener_services.cli.formatting.logs import print_full_log, print_logs
+    from warrener_services.cli.formatting.logs import Stream, print_full_log, print_logs
 
     run, task = require_run_and_task(run, task)
 
-    both = stdout == stderr
-    streams = [name for name, is_selected in (("stdout", stdout or both), ("stderr", stderr or both)) if is_selected]
+    streams: list[Stream] = ["stdout", "stderr"] if stdout == stderr else ["stdout" if stdout else "stderr"]
     with open_client() as client:
         try:
             if full:

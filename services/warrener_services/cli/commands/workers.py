@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import time
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
@@ -10,17 +11,28 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import GatewayUnavailableError, InvalidRequestError, NotFoundError
+from warrener_services.cli.formatting.terminal import (
+    build_table,
+    create_console,
+    format_age,
+    format_elapsed,
+    format_one_line,
+    print_json,
+    print_line,
+    print_list,
+    print_result,
+    print_stderr,
+    print_table,
+    render_state,
+)
 from warrener_services.cli.groups import create_group
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, PublicReasonOption, open_client
 
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from warrener.api.admin import MemberView, WorkerView
-    from warrener.client.sync_client import Client
-if TYPE_CHECKING:
-    from warrener.api.admin import SuspensionView, WorkerView
+    from warrener.api.admin import MemberView, SuspensionView, WorkerView
     from warrener.client.sync_client import Client
 
 
@@ -39,6 +51,8 @@ _MEMBER_HEADINGS = ("MEMBER", "GOSSIP", "SINCE", "ADDRESS", "WORKERS")
 _RIGHT_ALIGNED = ("SLOTS", "FREE", "LOAD")
 
 
+WorkerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A worker's name, from `warrener workers`.")]
+
 _GROUP_EPILOG = """
 [bold]Examples[/bold]
   warrener workers                 # short for `warrener workers list`
@@ -56,12 +70,9 @@ def list_workers(
     as_json: JsonOption = False,
 ) -> None:
     """List the workers with their state and load."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json
-
     if watch and as_json:
         raise InvalidRequestError("--watch and --json cannot be combined")
-    with Client() as client:
+    with open_client() as client:
         if watch:
             raise typer.Exit(_watch_workers(client))
         if as_json:
@@ -76,10 +87,15 @@ def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener workers show job-node1
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
-        _print_worker(_find_worker(client.list_workers(), name), client.list_members(), as_json=as_json)
+    with open_client() as client:
+        worker, members = _find_worker(client.list_workers(), name), client.list_members()
+    if as_json:
+        print_json(worker)
+        return
+    member = next((item for item in members if item.name == worker.member), None)
+    for field, value in _list_worker_fields(worker, member):
+        if value:
+            print_line(f"{field:<10} {value}")
 
 
 @workers.command("members")
@@ -88,17 +104,19 @@ def list_members(*, as_json: JsonOption = False) -> None:
 
     Example: warrener workers members
     """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
-        _print_members(client.list_members(), as_json=as_json)
+    with open_client() as client:
+        members = client.list_members()
+    empty = (
+        "No Serf members are known. Check that `warrener serve gossip` is running with WARRENER_GOSSIP or "
+        "WARRENER_AGENT."
+    )
+    print_list(members, _MEMBER_HEADINGS, map(_format_member_row, members), empty=empty, as_json=as_json)
 
 
 # The list of workers
 
 
 def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -> None:
-    from warrener_services.cli.formatting.terminal import print_line, print_table
 
     if found:
         print_table(_HEADINGS, [_format_worker_row(worker) for worker in found], right=_RIGHT_ALIGNED)
@@ -112,20 +130,6 @@ def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -
         print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in others])
 
 
-def _print_members(members: Sequence[MemberView], *, as_json: bool) -> None:
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
-
-    if as_json:
-        print_json(members)
-    elif not members:
-        print_line(
-            "No Serf members are known. Check that `warrener serve gossip` is running with WARRENER_GOSSIP or "
-            "WARRENER_AGENT."
-        )
-    else:
-        print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in members])
-
-
 def _list_problem_members(found: Sequence[WorkerView], members: Sequence[MemberView]) -> list[MemberView]:
     """Return the members that need a row of their own: those that are not alive, or have unregistered workers."""
     registered = {worker.name for worker in found}
@@ -134,7 +138,6 @@ def _list_problem_members(found: Sequence[WorkerView], members: Sequence[MemberV
 
 
 def _format_worker_row(worker: WorkerView) -> tuple[str | Text, ...]:
-    from warrener_services.cli.formatting.terminal import format_age, format_one_line, render_state
 
     return (
         worker.name,
@@ -152,19 +155,15 @@ def _format_worker_row(worker: WorkerView) -> tuple[str | Text, ...]:
 
 
 def _format_member_status(worker: WorkerView) -> str | Text:
-    from warrener_services.cli.formatting.terminal import format_age, render_state
 
     if worker.gossip is None:
         return ""
-    return (
-        render_state(worker.gossip)
-        if worker.gossip == "alive"
-        else f"{worker.gossip} {format_age(worker.gossip_since)}"
-    )
+    if worker.gossip == "alive":
+        return render_state(worker.gossip)
+    return f"{worker.gossip} {format_age(worker.gossip_since)}"
 
 
 def _format_member_row(member: MemberView) -> tuple[str | Text, ...]:
-    from warrener_services.cli.formatting.terminal import format_age, render_state
 
     description = "(query-only member)" if member.is_query_only else " ".join(member.workers)
     return member.name, render_state(member.status), format_age(member.since), member.address, description
@@ -174,7 +173,6 @@ def _format_member_row(member: MemberView) -> tuple[str | Text, ...]:
 
 
 def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
-    from warrener.core.errors import NotFoundError
     from warrener.core.validation import suggest_name
 
     for worker in found:
@@ -183,20 +181,7 @@ def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
     raise NotFoundError(f"there is no worker {name}{suggest_name(name, [worker.name for worker in found])}")
 
 
-def _print_worker(worker: WorkerView, members: Sequence[MemberView], *, as_json: bool) -> None:
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    if as_json:
-        print_json(worker)
-        return
-    member = next((item for item in members if item.name == worker.member), None)
-    for name, value in _list_worker_fields(worker, member):
-        if value:
-            print_line(f"{name:<10} {value}")
-
-
 def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str, str]]:
-    from warrener_services.cli.formatting.terminal import format_age, format_elapsed
 
     yield "worker", worker.name
     yield "serves", " ".join([worker.kind, *worker.apps])
@@ -241,9 +226,6 @@ def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterab
 
 
 def _watch_workers(client: Client) -> int:
-    import sys
-
-    from warrener_services.cli.formatting.terminal import print_stderr
 
     try:
         _watch_as_table(client) if sys.stdout.isatty() else _watch_as_lines(client)
@@ -254,14 +236,9 @@ def _watch_workers(client: Client) -> int:
 
 def _watch_as_table(client: Client) -> None:
     """Redraw the table every second."""
-    import time
-
     from rich.console import Group
     from rich.live import Live
     from rich.text import Text
-
-    from warrener.core.errors import GatewayUnavailableError
-    from warrener_services.cli.formatting.terminal import build_table, create_console
 
     with Live(console=create_console(), auto_refresh=False, screen=False) as live:
         while True:
@@ -279,11 +256,6 @@ def _watch_as_table(client: Client) -> None:
 
 def _watch_as_lines(client: Client) -> None:
     """Print one line per state change, for pipes and log files."""
-    import time
-
-    from warrener.core.errors import GatewayUnavailableError
-    from warrener_services.cli.formatting.terminal import print_line, print_stderr
-
     before: dict[str, str] = {}
     is_unavailable = False
     while True:
@@ -308,7 +280,6 @@ def _watch_as_lines(client: Client) -> None:
 _DRAIN_POLL_S = 0.5
 _IDLE_STATES = ("drained", "gone")
 
-WorkerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A worker's name, from `warrener workers`.")]
 HostOption = Annotated[bool, typer.Option("--host", help="Treat NAME as a host, including its future workers.")]
 
 _DRAIN_EPILOG = """
@@ -327,7 +298,7 @@ def drain(
     name: WorkerArgument,
     *,
     host: HostOption = False,
-    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
+    reason: PublicReasonOption = "",
     start: Annotated[
         str | None, typer.Option("--from", metavar="TIME", help="Start at this time of day (22:00) or timestamp.")
     ] = None,
@@ -336,25 +307,18 @@ def drain(
     as_json: JsonOption = False,
 ) -> None:
     """Stop sending new tasks to a worker or host."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
     now = datetime.now().astimezone()
     begins_at = None if start is None else parse_next_time(start, now, "--from")
     ends_at = None if until is None else parse_next_time(until, begins_at or now, "--until")
-    with Client() as client:
+    with open_client() as client:
         done = client.drain(name, host=host, reason=reason, begins_at=begins_at, ends_at=ends_at)
         if wait:
             _wait_until_drained(client, name, host=host)
-    if as_json:
-        print_json(done)
-    elif wait:
-        print_line(f"{_format_drain_subject(name, host=host)} is drained: nothing is running there.")
+    if wait:
+        outcome = "is drained: nothing is running there"
     else:
-        print_line(
-            f"{_format_drain_subject(name, host=host)} gets no new tasks{format_drain_period(done)}; "
-            "running attempts are allowed to finish."
-        )
+        outcome = f"gets no new tasks{format_drain_period(done)}; running attempts are allowed to finish"
+    print_result(done, f"{_format_drain_subject(name, host=host)} {outcome}.", as_json=as_json)
 
 
 @workers.command()
@@ -363,15 +327,9 @@ def undrain(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOpti
 
     Example: warrener workers undrain --host node7
     """
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
+    with open_client() as client:
         done = client.undrain(name, host=host)
-    if as_json:
-        print_json(done)
-    else:
-        print_line(f"{_format_drain_subject(name, host=host)} accepts tasks again.")
+    print_result(done, f"{_format_drain_subject(name, host=host)} accepts tasks again.", as_json=as_json)
 
 
 def parse_next_time(text: str, after: datetime, option: str) -> datetime:
@@ -402,8 +360,6 @@ def _format_drain_subject(name: str, *, host: bool) -> str:
 
 def _wait_until_drained(client: Client, name: str, *, host: bool) -> None:
     """Wait until the matching workers have no running attempts. Ctrl-C does not end the drain."""
-    from warrener_services.cli.formatting.terminal import print_stderr
-
     last_message = ""
     while True:
         matching = [worker for worker in client.list_workers() if (worker.host if host else worker.name) == name]

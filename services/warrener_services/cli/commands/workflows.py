@@ -147,11 +147,10 @@ def pause(
 
     Example: warrener workflows schedules pause nightly
     """
-    if label:
-        with open_client() as client:
-            _print_schedules(client.pause_schedules(workflow, project=project, reason=reason), as_json=as_json)
-        return
     with open_client() as client:
+        if label:
+            _print_schedules(client.pause_schedules(workflow, project=project, reason=reason), as_json=as_json)
+            return
         view = client.pause_schedule(workflow, project=project, reason=reason)
     print_result(
         view, f"{workflow} starts no runs until `warrener workflows schedules resume {workflow}`.", as_json=as_json
@@ -174,11 +173,10 @@ def resume(
     """
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
-    if label:
-        with open_client() as client:
-            _print_schedules(client.resume_schedules(workflow, project=project), as_json=as_json)
-        return
     with open_client() as client:
+        if label:
+            _print_schedules(client.resume_schedules(workflow, project=project), as_json=as_json)
+            return
         view = client.resume_schedule(workflow, project=project)
     print_result(view, f"{workflow} is not paused. {describe_next_occurrence(view)}", as_json=as_json)
 

@@ -7,7 +7,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Literal, cast
+from typing import Literal
 
 from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView
 from warrener.client.sync_client import Client
@@ -15,6 +15,8 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.kinds import TaskKind
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
+
+Stream = Literal["stdout", "stderr"]
 
 _POLL_INTERVAL_S = 0.5
 _MAX_REORDER_WAITS = 10
@@ -25,7 +27,7 @@ _MAX_REORDER_WAITS = 10
 class _LogStreamReader:
     """Reads one output stream of an attempt, and buffers the chunks that have not been printed yet."""
 
-    name: str
+    name: Stream
     as_json: bool = False
     next: int = 0
     printed_offset: int = 0
@@ -34,9 +36,8 @@ class _LogStreamReader:
 
     def read(self, client: Client, run: str, task: str, attempt: int | None) -> int:
         """Fetch all available chunks, and return the number of the attempt that they belong to."""
-        stream = cast("Literal['stdout', 'stderr']", self.name)
         while True:
-            page = client.get_log_page(run, task, stream=stream, attempt=attempt, start=self.next)
+            page = client.get_log_page(run, task, stream=self.name, attempt=attempt, start=self.next)
             attempt, self.next, self.open = page.attempt, page.next, page.open
             self.chunks += page.chunks
             if not page.chunks:
@@ -68,7 +69,7 @@ def _pin_run(client: Client, run: str) -> str:
 
 
 def print_logs(
-    client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, follow: bool, as_json: bool
+    client: Client, run: str, task: str, *, streams: Sequence[Stream], attempt: int | None, follow: bool, as_json: bool
 ) -> None:
     """Print the given streams of an attempt. With `follow`, continue until the attempt can produce no more output."""
     run, chosen = _pin_run(client, run), attempt
@@ -78,10 +79,8 @@ def print_logs(
         for reader in readers:
             chosen = reader.read(client, run, task, chosen)
         more = follow and any(reader.open for reader in readers)
-        before, end = (
-            end,
-            _print_interleaved(readers, end, wait=more and len(readers) > 1 and waited < _MAX_REORDER_WAITS),
-        )
+        before = end
+        end = _print_interleaved(readers, end, wait=more and len(readers) > 1 and waited < _MAX_REORDER_WAITS)
         waited = waited + 1 if end == before and any(reader.chunks for reader in readers) else 0
         if not more:
             break
@@ -115,7 +114,7 @@ def _print_interleaved(readers: Sequence[_LogStreamReader], end: int, *, wait: b
 
 
 def print_full_log(
-    client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, as_json: bool
+    client: Client, run: str, task: str, *, streams: Sequence[Stream], attempt: int | None, as_json: bool
 ) -> None:
     """Fetch a job's complete log from its site and print it."""
     run = _pin_run(client, run)
