@@ -18,8 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from warrener.targets.base import JobResources
 
 _PERIOD_US: Final = 100_000
@@ -28,8 +26,6 @@ _OPTIONAL_FILES: Final = ("memory.swap.max", "memory.memsw.limit_in_bytes")
 """These files do not exist on a host without swap."""
 _OCTAL = re.compile(r"\\([0-7]{3})")
 _ENTER_SCRIPT = 'echo 0 > "$1/cgroup.procs"'
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from warrener.core.validation import Problem
     from warrener.workflow.planning.definition import WorkflowDefinition
 
-MAX_FILE_BYTES = 1024 * 1024
-
 
 def read_definition(
     file: str,
