@@ -1,0 +1,44 @@
+"""Tests that the library holds only shared code. A module that one service or plug-in uses belongs there instead."""
+
+from __future__ import annotations
+
+import grimp  # The import graph library on which import-linter is built.
+
+EXCEPTIONS = {
+    "warrener.__main__": "It is run with `python -m warrener`.",
+    "warrener.replay": "It is an app that users start by its module name.",
+    "warrener.targets.fork_server": "It is started as a separate process.",
+    "warrener.db.migrations.env": "Alembic loads it.",
+    "warrener.db.backup": "Only the `db` package knows the database products.",
+    "warrener.db.inspection": "Only the `db` package knows the database products.",
+    "warrener.broker.rabbitmq.diagnostics": "Only the `rabbitmq` package uses the AMQP library.",
+    "warrener.scheduling.fleet.rendezvous": "It is a pure scheduling rule.",
+    "warrener.transfers.directories": "It is a documented helper for transfer plug-ins.",
+}
+"""The modules and packages that stay in the library although they are not shared, each with the reason."""
+
+
+def find_users(graph: grimp.ImportGraph, module: str) -> set[str]:
+    """Return the services and plug-ins that import a module, directly or through other modules of the library.
+
+    The result includes `warrener` if the module is part of the public API that this package exports.
+    """
+    users, seen, pending = set[str](), {module}, [module]
+    while pending:
+        for importer in graph.find_modules_that_directly_import(pending.pop()) - seen:
+            seen.add(importer)
+            if importer.startswith("warrener."):
+                pending.append(importer)
+            else:
+                users.add(".".join(importer.split(".")[:2]))
+    return users
+
+
+def test_every_library_module_is_shared_or_public() -> None:
+    graph = grimp.build_graph("warrener", "warrener_services", "warrener_plugins", cache_dir=None)
+    modules = [module for module in graph.find_descendants("warrener") if not graph.find_children(module)]
+    users = {module: find_users(graph, module) for module in modules}
+    unshared = {module for module in modules if len(users[module]) < 2 and "warrener" not in users[module]}
+    excepted = {name: {module for module in unshared if f"{module}.".startswith(f"{name}.")} for name in EXCEPTIONS}
+    assert {module: users[module] for module in unshared.difference(*excepted.values())} == {}
+    assert [name for name, matches in excepted.items() if not matches] == [], "these exceptions are no longer needed"
