@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import dump_json
 from warrener.db.rows.events import CacheEntryRow, DatasetVersionRow, WaitRow
+from warrener.events.conditions import (
+    CacheCondition,
+    CacheProgress,
+    load_only_condition,
+    with_progress,
+)
 from warrener.events.journal import EventJournal
 from warrener.events.topics import CACHE_TOPIC
 
@@ -19,10 +23,9 @@ _MIN_RETENTION = timedelta(hours=1)
 
 def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = None, attempt: int = 0) -> None:
     """Store the output if the wait's task leads its key. Without an output, the next follower becomes the leader."""
-    if not any(item.get("counted") == "executed" for item in json.loads(wait.progress)):
+    if not wait.has_progress or (condition := load_only_condition(wait, CacheCondition)).progress.counted != "executed":
         return
-    (condition,) = json.loads(wait.conditions)
-    result = journal.rows.results.get_one(condition["key"])
+    result = journal.rows.results.get_one(condition.key)
     if result is None or result.ticket != wait.ticket or result.output is not None:
         return
     attempts = journal.tx.tasks.list_attempts(TaskRef(wait.run, wait.n))
@@ -35,19 +38,20 @@ def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = Non
     if output is None or result.is_invalidated:
         journal.rows.results.delete([result.key])
     else:
-        due_at = journal.now + max(timedelta(seconds=condition["ttl"]), _MIN_RETENTION)
+        due_at = journal.now + max(condition.ttl, _MIN_RETENTION)
         journal.rows.results.put(result._replace(output=output, attempt=attempt, at=journal.now, due_at=due_at))
 
 
 def release_leader(journal: EventJournal, wait: WaitRow) -> WaitRow:
     """Release the key of a blocked leader to the next follower. Return the leader's wait, now counted as waiting."""
-    (condition,) = json.loads(wait.conditions)
-    result = journal.rows.results.get_one(condition["key"])
+    condition = load_only_condition(wait, CacheCondition)
+    result = journal.rows.results.get_one(condition.key)
     if result is not None and result.ticket == wait.ticket and result.output is None:
         journal.rows.results.delete([result.key])
         journal.changed_keys.add((CACHE_TOPIC, result.key))
     journal.cache_stats[wait.project].update(executed=-1, waited=1)
-    return wait._replace(progress=dump_json([{"counted": "waited"}]))
+    condition.progress = CacheProgress(counted="waited")
+    return with_progress(wait, [condition])
 
 
 def find_derived_results(journal: EventJournal, version: DatasetVersionRow) -> Sequence[CacheEntryRow]:

@@ -17,10 +17,14 @@ import json
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
+from typing import Literal
 
 from pydantic import TypeAdapter
 
 from warrener.core.json_utils import Json
+
+CacheOutcome = Literal["hits", "waited", "executed"]
+"""The counter in the cache statistics under which a lookup is counted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +57,7 @@ class CacheHit:
     output: str
     producer: dict[str, Json]
     ticket: str
-    counted: str
+    counted: CacheOutcome
     message: str
 
 

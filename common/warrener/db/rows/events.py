@@ -222,7 +222,8 @@ class PendingBatchRow(NamedTuple):
 class WaitRow(NamedTuple):
     """The conditions that a task is waiting for.
 
-    `name` has the form `RUN/N/TYPE`. `conditions`, `progress` and `interests` are JSON lists.
+    `name` has the form `RUN/N/TYPE`. `conditions`, `progress` and `interests` are JSON lists. The first two are read
+    with `warrener.events.conditions.load_conditions`.
     """
 
     name: str
@@ -243,6 +244,11 @@ class WaitRow(NamedTuple):
     is_open: bool = True
     is_stuck: bool = False
     owner: str = ""
+
+    @property
+    def has_progress(self) -> bool:
+        """Whether the conditions have any progress, which they get at their first check."""
+        return self.progress != "[]"
 
 
 class WaitInterestRow(NamedTuple):

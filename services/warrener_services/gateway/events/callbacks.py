@@ -5,7 +5,6 @@ A callback token identifies one try of one task, and grants no other access.
 
 from __future__ import annotations
 
-import json
 import re
 from functools import partial
 
@@ -18,6 +17,10 @@ from warrener.db.base import Transaction
 from warrener.db.rows.diagnostics import StaleReportRow
 from warrener.db.rows.events import WaitRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.events.conditions import (
+    CallbackCondition,
+    load_only_condition,
+)
 from warrener.events.journal import EventJournal
 from warrener.events.topics import (
     compute_short_digest,
@@ -81,6 +84,6 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
 
 def _can_accept(wait: WaitRow | None, key: str) -> bool:
     """Return whether the wait for a token's callback is still to begin, or is open and not being cancelled."""
-    if wait is None or json.loads(wait.conditions)[0]["key"] != key:
+    if wait is None or (condition := load_only_condition(wait, CallbackCondition)).key != key:
         return True
-    return wait.is_open and not any("cancel_reason" in progress for progress in json.loads(wait.progress))
+    return wait.is_open and condition.progress.cancellation is None

@@ -20,6 +20,9 @@ from warrener.db.rows.events import WaitRow
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskRow, is_active
+from warrener.events.conditions import (
+    load_conditions,
+)
 from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
@@ -244,12 +247,8 @@ def explain_event_wait(task: TaskRow, context: RunExplanationContext, now: datet
             if task.wait_type in EVENT_WAIT_TYPES
             else None
         )
-    pairs = zip(json.loads(wait.conditions), json.loads(wait.progress), strict=False)
-    timeout_s = min(
-        (condition["timeout"] for condition, progress in pairs if "timeout" in condition and "met" not in progress),
-        default=None,
-    )
-    until = "" if timeout_s is None else f"; it times out at {format_time(wait.at + timedelta(seconds=timeout_s), now)}"
+    timeouts = [item.timeout for item in load_conditions(wait) if item.timeout and item.progress.met is None]
+    until = f"; it times out at {format_time(wait.at + min(timeouts), now)}" if timeouts else ""
     return f"It has been waiting since {format_since(wait.at, now)}, without using a slot, for {wait.message}{until}."
 
 

@@ -18,11 +18,20 @@ import structlog
 
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.core.errors import UnavailableError, describe_error
-from warrener.core.json_utils import dump_json
 from warrener.core.task_states import WaitType
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.events import InboxItemRow, InboxItemType, WaitInterestRow, WaitRow, WakeReason
 from warrener.events.circuits import close_circuit, grant_probe, record_failure
+from warrener.events.conditions import (
+    CallbackCondition,
+    CallbackProgress,
+    Cancellation,
+    ExternalJob,
+    RunsCondition,
+    RunsProgress,
+    load_conditions,
+    with_progress,
+)
 from warrener.events.datasets import Announcement, alert_stale_datasets, announce
 from warrener.events.journal import (
     TIME_SLICE_S,
@@ -38,7 +47,7 @@ from warrener.messages.sensors import SensorResult
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.events.conditions.base import ConditionResult, SensorCache, SensorRequest
 from warrener_services.scheduler.events.conditions.events import EXPECTED_TOPIC_PREFIX
-from warrener_services.scheduler.events.conditions.sensors import SENSOR_TOPIC, build_cancel_progress
+from warrener_services.scheduler.events.conditions.sensors import SENSOR_TOPIC
 from warrener_services.scheduler.events.consumer import EventConsumer
 from warrener_services.scheduler.events.consumer_actions import RunFactoryState
 from warrener_services.scheduler.events.wait_changes import WaitChangeSet
@@ -121,26 +130,31 @@ class InboxHandler:
         fields = json.loads(item.body)
         fields |= {
             "at": datetime.fromisoformat(fields["at"]) if "at" in fields else item.at,
-            "conditions": dump_json(fields["conditions"]),
             "deadline_at": datetime.fromisoformat(fields["deadline_at"]),
         }
         wait = WaitRow(item.subject, due_at=self._journal.now, **fields)
         old = self._waits.current.get(item.subject)
-        if old is not None and old.conditions == wait.conditions:
-            wait = wait._replace(
-                progress=dump_json([{"members": progress.get("members")} for progress in json.loads(old.progress)])
-            )
+        if old is not None and old.conditions == wait.conditions and old.has_progress:
+            conditions = load_conditions(old)
+            for condition in conditions:
+                if isinstance(condition, RunsCondition):
+                    condition.progress = RunsProgress(members=condition.progress.members)
+                else:
+                    condition.reset_progress()
+            wait = with_progress(wait, conditions)
         self._waits.current[wait.name] = wait
 
     def _cancel_external_job(self, wait: WaitRow | None) -> bool:
         """Request the cancellation of a wait's external job. Return whether there is such a job."""
-        if wait is None or not wait.is_open or "id" not in json.loads(wait.conditions)[0]:
+        if wait is None or not wait.is_open:
             return False
-        now = self._journal.now
-        self._waits.current[wait.name] = wait._replace(
-            progress=dump_json([build_cancel_progress("was cancelled", now)]), due_at=now
-        )
-        return True
+        match load_conditions(wait):
+            case [CallbackCondition(job=ExternalJob()) as condition]:
+                now = self._journal.now
+                condition.progress = CallbackProgress(cancellation=Cancellation("was cancelled", now))
+                self._waits.current[wait.name] = with_progress(wait, [condition])._replace(due_at=now)
+                return True
+        return False
 
     def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0) -> None:
         self._expected_partitions[task] = []

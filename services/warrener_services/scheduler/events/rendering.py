@@ -9,10 +9,21 @@ from contextlib import contextmanager
 from datetime import datetime
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json
 from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
 from warrener.core.validation import describe_value
 from warrener.db.rows.runs import RunRow
+from warrener.events.conditions import (
+    CacheCondition,
+    CallbackCondition,
+    Condition,
+    DatasetCondition,
+    EventCondition,
+    RunsCondition,
+    SensorCondition,
+    dump_conditions,
+    parse_condition,
+)
 from warrener.scheduling.partitions import validate_partition_path
 from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.workflow.spec.data import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
@@ -47,19 +58,16 @@ def render_line(template: Template, context: TemplateContext, budget: RenderBudg
     return validate_partition_path(text) if field == "dataset" else text
 
 
-def render_conditions(awaits: Json, context: TemplateContext, run: RunRow, eval_budget: EvaluationBudget) -> list[Json]:
+def render_conditions(
+    awaits: Json, context: TemplateContext, run: RunRow, eval_budget: EvaluationBudget
+) -> list[Condition]:
     """Render wait conditions for the event processor. Raise `TaskFailedError` if a template fails."""
     found, budget = [], RenderBudget(eval_budget=eval_budget)
     for n, condition in enumerate(awaits):
         with wrap_template_errors(f"awaits[{n}].{get_condition_type(condition)}"):
-            found.append(
-                {
-                    "type": get_condition_type(condition),
-                    **condition,
-                    **_render_condition(condition, context, run, budget),
-                }
-            )
-    if len(dump_json(found)) > _MAX_CONDITIONS_LENGTH:
+            rendered = _render_condition(condition, context, run, budget)
+            found.append(parse_condition({"type": get_condition_type(condition), **condition, **rendered}))
+    if len(dump_conditions(found)) > _MAX_CONDITIONS_LENGTH:
         raise TaskFailedError(
             FailureCause.TEMPLATE, f"awaits: the rendered conditions exceed {_MAX_CONDITIONS_LENGTH:,} characters"
         )
@@ -67,6 +75,7 @@ def render_conditions(awaits: Json, context: TemplateContext, run: RunRow, eval_
 
 
 def _render_condition(condition: Json, context: TemplateContext, run: RunRow, budget: RenderBudget) -> dict[str, Json]:
+    """Return the fields of a condition that are not simply copied from the workflow."""
     if "workflow" in condition:
         workflow = run.workflow if condition["workflow"] == SELF_WORKFLOW else condition["workflow"]
         window = parse_window(condition["runs"])
@@ -93,20 +102,22 @@ def _render_condition(condition: Json, context: TemplateContext, run: RunRow, bu
                 f"the condition can never be met: at_least is {condition['at_least']}, "
                 f"but the window contains only {len(paths)}"
             )
-        return {"dataset": paths}
+        return {"paths": paths, "is_window": "days" in condition or "times" in condition}
     filled: dict[str, Json] = {
         field_name: render_line(compile_template(condition[field_name]), context, budget, field_name)
         for field_name in CONDITION_TEMPLATE_FIELDS
         if field_name in condition
     }
+    if "event" not in condition:
+        return {**filled, "location": filled["file" if "file" in condition else "http"]}
     if "match" in condition:
         references = compile_expression(condition["match"]).references
-        filled["known"] = {
+        filled["variables"] = {
             **{name: value for name, value in context.items() if name in references.names or name == "run"},
             "params": {name: value for name, value in context["params"].items() if references.params & {name, "*"}},
             "tasks": {name: entry for name, entry in context["tasks"].items() if name in references.tasks},
         }
-    return filled
+    return {**filled, "names": condition["event"]}
 
 
 def _render_data_path(template: Template, context: TemplateContext, budget: RenderBudget) -> str:
@@ -216,21 +227,27 @@ def compute_cache_key(
     return hashlib.sha256(json.dumps(key_parts, sort_keys=True).encode()).hexdigest()
 
 
-def describe_conditions(conditions: Json) -> str:
+def describe_conditions(conditions: Sequence[Condition]) -> str:
     """Summarize rendered conditions in one short line."""
     line = f"waiting for {', '.join(map(_describe_condition, conditions))}"
     return line if len(line) <= _MAX_SUMMARY_LENGTH else f"{line[: _MAX_SUMMARY_LENGTH - 1]}…"
 
 
-def _describe_condition(condition: Json) -> str:
-    match condition_type := condition["type"]:
-        case "workflow":
-            return f"{condition['workflow']} in {condition['runs']}"
-        case "dataset" | "event":
-            names = condition[condition_type]
-            return f"{'the event ' * (condition_type == 'event')}{''.join(names[:1])}{' and more' * (len(names) > 1)}"
-        case "cache":
+def _describe_condition(condition: Condition) -> str:
+    match condition:
+        case RunsCondition():
+            return f"{condition.workflow} in {condition.runs}"
+        case DatasetCondition():
+            return _name_first(condition.paths)
+        case EventCondition():
+            return f"the event {_name_first(condition.names)}"
+        case SensorCondition():
+            return condition.display_location
+        case CacheCondition():
             return "the cache"
-        case "callback":
-            return f"the job {condition['id']}" if "id" in condition else "the deferred result"
-    return str(condition[condition_type]).partition("?")[0]
+        case CallbackCondition():
+            return f"the job {condition.job.id}" if condition.job else "the deferred result"
+
+
+def _name_first(names: Sequence[str]) -> str:
+    return f"{names[0]} and more" if len(names) > 1 else "".join(names)

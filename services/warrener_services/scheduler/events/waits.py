@@ -2,29 +2,35 @@
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Container, Sequence
 
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import get_run_shard
 from warrener.core.json_utils import dump_json
-from warrener.core.timezones import SECOND
 from warrener.db.rows.events import INHERITANCE_TOPIC, DatasetReadRow, WaitRow, WakeReason, WakeupRow
+from warrener.events.conditions import (
+    CacheCondition,
+    CallbackCondition,
+    Condition,
+    DatasetCondition,
+    EventCondition,
+    MetResult,
+    RunsCondition,
+    SensorCondition,
+    load_conditions,
+    with_progress,
+)
 from warrener.events.journal import EventJournal
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener.scheduling.retries import format_duration
-from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult, JsonObject, SensorCache
+from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult, SensorCache
 from warrener_services.scheduler.events.conditions.events import check_events, check_partitions
 from warrener_services.scheduler.events.conditions.run_windows import check_run_window
 from warrener_services.scheduler.events.conditions.sensors import check_deferred_result, check_sensor
 from warrener_services.scheduler.events.conditions.single_flight import check_cache
 from warrener_services.scheduler.events.wait_changes import WaitChangeSet
 
-_CONDITION_CHECKERS: Mapping[str, Callable[[CheckContext, WaitRow, JsonObject, JsonObject], ConditionResult]] = {
-    "workflow": check_run_window, "dataset": check_partitions, "event": check_events, "file": check_sensor,
-    "http": check_sensor, "cache": check_cache, "callback": check_deferred_result,
-}  # fmt: skip
 _SUCCESS_REASONS = (WakeReason.MET, WakeReason.LEAD, WakeReason.HIT)
 _MAX_MESSAGE_LENGTH, _MAX_VALUE_LENGTH = 900, 512 * 1024
 _WAIT_COST, _CHARACTER_COST = 50_000, 100
@@ -66,19 +72,16 @@ def check_waits(
     )
     for wait in ordered:
         started_s = journal.cpu_clock()
-        conditions = json.loads(wait.conditions)
+        conditions = load_conditions(wait)
         results = _check_conditions(check_context, wait, conditions)
         failure = next((item for item in results if item.reason not in (None, *_SUCCESS_REASONS)), None)
         if failure is not None or all(item.reason for item in results):
             combined = ConditionResult(
                 results[0].reason, "; ".join(item.message for item in results), [item.value for item in results]
             )
-            end_wait(
-                journal,
-                waits,
-                wait._replace(progress=dump_json([item.progress for item in results])),
-                failure or combined,
-            )
+            for condition in conditions:
+                condition.progress.met = None  # The wakeup carries the values, so the wait need not keep them.
+            end_wait(journal, waits, with_progress(wait, conditions), failure or combined)
             reads.update(
                 DatasetReadRow(wait.root, offset, journal.offset)
                 for item in results
@@ -116,56 +119,66 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: WaitRow, result:
 
 
 def _check_conditions(
-    check_context: CheckContext, wait: WaitRow, conditions: Sequence[JsonObject]
+    check_context: CheckContext, wait: WaitRow, conditions: Sequence[Condition]
 ) -> list[ConditionResult]:
-    progress = json.loads(wait.progress) or [{}] * len(conditions)
-    found, total_length = [], 0
-    for n, condition in enumerate(conditions):
-        extra = (
-            {"taken": {offset for item in progress for offset, _ in item.get("found", ())}}
-            if condition["type"] == "event"
-            else {}
-        )
-        found.append(_check_condition(check_context, wait, condition, {**progress[n], **extra}))
-        progress[n] = found[-1].progress
-        total_length += (
-            len(dump_json(found[-1].value or progress[n].get("events"))) if condition["type"] == "event" else 0
-        )
+    results, total_length = [], 0
+    for condition in conditions:
+        results.append(_check_condition(check_context, wait, condition, conditions))
+        if isinstance(condition, EventCondition):
+            total_length += len(dump_json(results[-1].value or condition.progress.events))
         if total_length > _MAX_VALUE_LENGTH:
-            return [ConditionResult(WakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE)] * len(conditions)
-        if sum(item.search_count for item in found) > _MAX_SEARCHES:
-            return [ConditionResult(WakeReason.REJECTED, _TOO_MANY_SEARCHES_MESSAGE)] * len(conditions)
-    return found
+            return _fail_conditions(conditions, WakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE)
+        if sum(item.search_count for item in results) > _MAX_SEARCHES:
+            return _fail_conditions(conditions, WakeReason.REJECTED, _TOO_MANY_SEARCHES_MESSAGE)
+    return results
+
+
+def _fail_conditions(conditions: Sequence[Condition], reason: WakeReason, message: str) -> list[ConditionResult]:
+    for condition in conditions:
+        condition.reset_progress()
+    return [ConditionResult(reason, message)] * len(conditions)
 
 
 def _check_condition(
-    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
+    check_context: CheckContext, wait: WaitRow, condition: Condition, all_conditions: Sequence[Condition]
 ) -> ConditionResult:
-    if "met" in progress:
-        message, value = progress["met"]
-        return ConditionResult(
-            WakeReason.MET, message, value, {key: progress[key] for key in ("found", "members") if key in progress}
-        )
+    if (met := condition.progress.met) is not None:
+        return ConditionResult(WakeReason.MET, met.message, met.value)
     try:
-        found = _CONDITION_CHECKERS[condition["type"]](check_context, wait, condition, progress)
+        result = _run_check(check_context, wait, condition, all_conditions)
     except TaskFailedError as error:
+        condition.reset_progress()
         return ConditionResult(WakeReason(error.cause), str(error))
-    now = check_context.journal.now
     # The awaited event may be on the next page.
-    is_behind = condition["type"] == "event" and found.recheck_at is not None
-    if (
-        found.reason is None
-        and not is_behind
-        and "timeout" in condition
-        and now >= wait.at + condition["timeout"] * SECOND
-    ):
-        message = f"timed out after {format_duration(condition['timeout'])} waiting for {found.message}"
-        return found._replace(reason=WakeReason.TIMEOUT, message=message)
-    return found
+    is_behind = isinstance(condition, EventCondition) and result.recheck_at is not None
+    timeout = condition.timeout
+    if result.reason is None and not is_behind and timeout and check_context.journal.now >= wait.at + timeout:
+        message = f"timed out after {format_duration(timeout.total_seconds())} waiting for {result.message}"
+        return result._replace(reason=WakeReason.TIMEOUT, message=message)
+    return result
+
+
+def _run_check(
+    check_context: CheckContext, wait: WaitRow, condition: Condition, all_conditions: Sequence[Condition]
+) -> ConditionResult:
+    match condition:
+        case RunsCondition():
+            return check_run_window(check_context, wait, condition)
+        case DatasetCondition():
+            return check_partitions(check_context, wait, condition)
+        case EventCondition():
+            taken = {n for item in all_conditions if isinstance(item, EventCondition) for n in item.progress.found}
+            return check_events(check_context, wait, condition, taken)
+        case SensorCondition():
+            return check_sensor(check_context, wait, condition)
+        case CacheCondition():
+            return check_cache(check_context, wait, condition)
+        case CallbackCondition():
+            return check_deferred_result(check_context, wait, condition)
 
 
 def _update_pending_wait(
-    journal: EventJournal, wait: WaitRow, conditions: Sequence[JsonObject], results: Sequence[ConditionResult]
+    journal: EventJournal, wait: WaitRow, conditions: Sequence[Condition], results: Sequence[ConditionResult]
 ) -> WaitRow:
     """Return the updated row of a wait that is still pending.
 
@@ -176,9 +189,7 @@ def _update_pending_wait(
     ]
     message = to_single_line("; and for ".join(checked.message for _, checked in unmet), _MAX_MESSAGE_LENGTH)
     due_times, is_stuck = [checked.recheck_at for _, checked in unmet], wait.is_stuck
-    if timeout := min(
-        (condition["timeout"] * SECOND for condition, _ in unmet if "timeout" in condition), default=None
-    ):
+    if timeout := min((condition.timeout for condition, _ in unmet if condition.timeout), default=None):
         is_stuck = is_stuck or journal.now >= wait.at + timeout / 2
         due_times.append(wait.at + (timeout if is_stuck else timeout / 2))
     if is_stuck and not wait.is_stuck:
@@ -188,17 +199,14 @@ def _update_pending_wait(
                 AlertKind.WAIT_STUCK, wait.run, text, project=wait.project, suggested_command=f"warrener why {wait.run}"
             )
         )
-    progress = [
-        {**checked.progress, "met": [checked.message, checked.value]}
-        if checked.reason and not checked.read_offsets
-        else checked.progress
-        for checked in results
-    ]
+    for condition, checked in zip(conditions, results, strict=True):
+        if checked.reason and not checked.read_offsets:
+            condition.progress.met = MetResult(checked.message, checked.value)
     interests = {interest for _, checked in unmet for interest in checked.interests} - {
         (INHERITANCE_TOPIC, wait.run),
         (INHERITANCE_TOPIC, wait.root),
     }
-    return wait._replace(
-        progress=dump_json(progress), interests=dump_json(sorted(interests)), message=message, is_stuck=is_stuck,
-        due_at=min(filter(None, due_times), default=None),
-    )  # fmt: skip
+    due_at = min(filter(None, due_times), default=None)
+    return with_progress(wait, conditions)._replace(
+        interests=dump_json(sorted(interests)), message=message, is_stuck=is_stuck, due_at=due_at
+    )

@@ -41,6 +41,12 @@ from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow
 from warrener.db.rows.tasks import has_active_child_run
+from warrener.events.conditions import (
+    DatasetCondition,
+    RunsCondition,
+    WindowMembers,
+    load_conditions,
+)
 from warrener.scheduling.graph import find_downstream
 from warrener.scheduling.limits import check_limit_uses
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
@@ -488,13 +494,13 @@ class _IdleHolders:
         tick, awaited, family = self._tick, _AwaitedSet(run), [run.id]
         for run_id in islice(family, _MAX_INNER_RUNS):
             for wait in tick.tx.events.waits.find(_MAX_WAITS, run=run_id, is_open=True):
-                for condition, progress in zip(json.loads(wait.conditions), json.loads(wait.progress), strict=False):
-                    if condition["type"] == "dataset":
-                        awaited.datasets.update(path.partition("/")[0] for path in condition["dataset"])
-                    elif condition["type"] == "workflow" and "met" not in progress:
-                        members = progress.get("members") or {}
-                        awaited.runs.update(members.get("runs", ()))
-                        awaited.times.update((condition["workflow"], time) for time in members.get("times", ()))
+                for condition in load_conditions(wait) if wait.has_progress else ():
+                    if isinstance(condition, DatasetCondition):
+                        awaited.datasets.update(path.partition("/")[0] for path in condition.paths)
+                    elif isinstance(condition, RunsCondition) and condition.progress.met is None:
+                        members = condition.progress.members or WindowMembers()
+                        awaited.runs.update(members.runs)
+                        awaited.times.update((condition.workflow, time) for time in members.times)
             family.extend(tick.tx.runs.list_active_children(run_id))
         if not (awaited.runs or awaited.times or awaited.datasets):
             return None

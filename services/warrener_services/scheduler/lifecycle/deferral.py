@@ -14,8 +14,13 @@ from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
 from warrener.core.task_queues import get_queue_app
 from warrener.core.task_states import TaskState, Transition, WaitType
+from warrener.core.timezones import SECOND
 from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.tasks import TaskRow
+from warrener.events.conditions import (
+    CallbackCondition,
+    ExternalJob,
+)
 from warrener.events.topics import (
     compute_short_digest,
     format_task_key,
@@ -67,29 +72,29 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
     unresolved_spec = parse_unresolved_spec(row)
     if (fields := unresolved_spec.get("data", {}).get("defer")) is None:
         return False
-    since = ((row.ready_at or tick.now) - _CLOCK_SKEW_MARGIN).isoformat()
-    condition = {
-        "type": WaitType.CALLBACK,
-        "key": compute_short_digest(row.wait_state.defer_tokens[-1]),
-        "since": since,
-        **fields,
-    }
+    condition = CallbackCondition(
+        key=compute_short_digest(row.wait_state.defer_tokens[-1]),
+        since=(row.ready_at or tick.now) - _CLOCK_SKEW_MARGIN,
+        every=fields["every"] * SECOND,
+    )
+    timeout = fields["timeout"] * SECOND if "timeout" in fields else None
     job, is_cancelled = output.get("id"), row.state is TaskState.CANCELLING
     if (
         row.kind == TaskKind.CALL
+        and (system := get_queue_app(row.task_queue)) is not None
         and TOKEN_ARGUMENT in unresolved_spec["template"].get("args", ())
         and "job" in output
         and isinstance(job, str)
         and job.isprintable()
         and len(job) <= _MAX_JOB_ID_LENGTH
     ):
-        condition |= {"external_system": get_queue_app(row.task_queue), "id": job, "job": output["job"]}
-        if "timeout" in condition:
-            condition["kill_after"] = condition.pop("timeout")
+        condition.job = ExternalJob(system=system, id=job, details=output["job"], timeout=timeout)
     elif is_cancelled:
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return True
-    tick.update_wait_state(row, external_job_id=condition.get("id"))
+    else:
+        condition.timeout = timeout
+    tick.update_wait_state(row, external_job_id=condition.job.id if condition.job else None)
     start_wait(tick, row, WaitType.CALLBACK, [condition])
     if is_cancelled:
         stop_external_job(tick, row)

@@ -14,9 +14,15 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import TaskState, Transition, WaitType
+from warrener.core.timezones import SECOND
 from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.events.conditions import (
+    CacheCondition,
+    Condition,
+    dump_conditions,
+)
 from warrener.events.topics import (
     compute_short_digest,
     format_task_key,
@@ -77,7 +83,7 @@ def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
 
 
 def start_wait(
-    tick: Tick, row: TaskRow, wait_type: WaitType, conditions: Sequence[Json], *, ticket: str | None = None
+    tick: Tick, row: TaskRow, wait_type: WaitType, conditions: Sequence[Condition], *, ticket: str | None = None
 ) -> None:
     """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume an earlier wait."""
     ticket = ticket or new_token(tick.config.rng)
@@ -88,7 +94,7 @@ def start_wait(
         "root": list_run_ancestry(tick, row.run)[-1].id,
         "project": row.project,
         "ticket": ticket,
-        "conditions": conditions,
+        "conditions": dump_conditions(conditions),
         "priority": priority,
         "deadline_at": deadline_at.isoformat(),
         "path_s": path_s,
@@ -119,7 +125,7 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
     conditions = render_conditions(
         awaits, build_context(unresolved_spec, results), root, tick.cost.new_evaluation_budget()
     )
-    last, digest = row.wait_state.last_await, compute_short_digest(dump_json(conditions))
+    last, digest = row.wait_state.last_await, compute_short_digest(dump_conditions(conditions))
     if last is None or last.digest != digest:
         tick.update_wait_state(row, last_await=AwaitRecord(digest, tick.now))
     elif last.is_met:
@@ -167,18 +173,17 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     if body.get("inputs") and cache["key"] == "auto" and state.inputs_digest is None:
         tick.update_wait_state(row, cache_attempt={"digest": body["inputs"], "fast": cache["inputs"] == "fast"})
         return True
-    condition = {
-        "type": WaitType.CACHE,
-        "key": key,
-        "ttl": cache["ttl"],
-        "workflow": row.workflow,
-        "task": row.name,
-        "queue": _compute_queue_digest(tick, row, body),
-    }
+    condition = CacheCondition(
+        key=key,
+        ttl=cache["ttl"] * SECOND,
+        workflow=row.workflow,
+        task=row.name,
+        queue_digest=_compute_queue_digest(tick, row, body),
+    )
     if state.cache_hit is not None:  # The files of that result could not be copied.
-        condition |= {"missing": state.cache_hit.ticket, "counted": state.cache_hit.counted}
+        condition.missing_ticket, condition.counted = state.cache_hit.ticket, state.cache_hit.counted
     if state.released_ticket is not None:
-        condition |= {"counted": "waited", "handovers": state.handovers}
+        condition.counted, condition.handovers = "waited", state.handovers
     tick.update_wait_state(
         row,
         cache_key=key,

@@ -1,1 +1,1 @@
-"""The types of wait conditions. Each type has a function that checks a condition and returns a `ConditionResult`."""
+"""The checks of wait conditions. Each updates the progress of its condition, and returns a `ConditionResult`."""

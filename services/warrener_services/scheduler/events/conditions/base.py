@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple, TypeVar
 
+from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.db.rows.events import WakeReason
 from warrener.events.journal import EventJournal
 from warrener.messages.sensors import SensorCheck, SensorResult
 
 T = TypeVar("T")
-JsonObject = Mapping[str, Json]
 MAX_INTEREST_KEYS = 50
 """A condition with more keys than this subscribes to their whole topic.
 
@@ -30,21 +30,21 @@ class ConditionResult(NamedTuple):
         reason: Why the wait for the condition has ended, or None if it is still pending.
         message: A description of the condition's state, for users.
         value: The value that the task receives in `awaited`.
-        progress: State that is passed to the next check.
         interests: The (topic, key) pairs whose changes trigger the next check.
         recheck_at: When to check again even if nothing has changed.
         read_offsets: The journal offsets of the data set versions in `value`.
         search_count: An upper bound for the number of schedule searches that the check performed.
+        awaited_runs: The active runs without which the condition cannot be met.
     """
 
     reason: WakeReason | None
     message: str
     value: Json = None
-    progress: Mapping[str, Json] = {}
     interests: Sequence[tuple[str, str]] = ()
     recheck_at: datetime | None = None
     read_offsets: Sequence[int] = ()
     search_count: int = 0
+    awaited_runs: Sequence[RunId] = ()
 
 
 class SensorRequest(NamedTuple):

@@ -6,12 +6,17 @@ Events within a condition's `lookback` period count too, so an event may arrive 
 from __future__ import annotations
 
 import json
+from collections.abc import Container
 from datetime import datetime
 from functools import partial
 
-from warrener.core.json_utils import dump_json
-from warrener.core.timezones import SECOND, format_timestamp
+from warrener.core.timezones import format_timestamp
 from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, DatasetVersionRow, JournalEntryRow, WaitRow, WakeReason
+from warrener.events.conditions import (
+    DatasetCondition,
+    EventCondition,
+    dump_conditions,
+)
 from warrener.events.datasets import serialize_version
 from warrener.events.topics import format_topic, split_data_path
 from warrener.scheduling.partitions import rank_version_state
@@ -21,7 +26,6 @@ from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
     CheckContext,
     ConditionResult,
-    JsonObject,
     format_names,
 )
 from warrener_services.scheduler.events.rendering import wrap_template_errors
@@ -32,74 +36,65 @@ _EVENT_COST, _CHARACTER_COST = 20_000, 50
 
 
 def check_events(
-    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
+    check_context: CheckContext, wait: WaitRow, condition: EventCondition, taken: Container[int]
 ) -> ConditionResult:
     """Scan the events after the wait's last offset.
 
-    `progress["taken"]` holds the offsets of the events that other conditions of the same wait have consumed.
+    `taken` holds the offsets of the events that the conditions of the same wait have already consumed.
 
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if `match` cannot be evaluated.
     """
-    journal = check_context.journal
-    topics = {format_topic("event", wait.project, name): name for name in condition["event"]}
-    needed, found = condition.get("first", len(topics)), [*progress.get("found", ())]
-    start_offset = progress.get("start_offset", journal.offset)
-    unmatched, last = progress.get("unmatched", (0, ""))
-    entries, after = _read_next_entries(check_context, wait, condition, progress.get("after"), start_offset)
+    journal, progress, found = check_context.journal, condition.progress, condition.progress.found
+    topics = {format_topic("event", wait.project, name): name for name in condition.names}
+    needed = condition.first or len(topics)
+    if progress.start_offset is None:
+        progress.start_offset = journal.offset
+    entries, progress.after = _read_next_entries(check_context, wait, condition, progress.start_offset)
     for entry in entries:
-        is_new = len(topics) == 1 or all(name != topics[entry.topic] for _, name in found)
-        is_free = is_new and entry.offset not in progress["taken"]
+        is_free = entry.offset not in taken and (len(topics) == 1 or topics[entry.topic] not in found.values())
         if is_free and _matches(check_context, condition, entry):
-            found.append([entry.offset, topics[entry.topic]])
-            progress = {**progress, "events": [*progress.get("events", ()), json.loads(entry.body)]}
+            found[entry.offset] = topics[entry.topic]
+            progress.events.append(json.loads(entry.body))
         elif is_free:
-            unmatched, last = unmatched + 1, _format_excerpt(entry)
+            progress.unmatched_count += 1
+            progress.last_unmatched = _format_excerpt(entry)
         if len(found) == needed or journal.is_over_budget:
-            after = entry.offset
+            progress.after = entry.offset
             break
-    events, key = progress.get("events", []), f" with the key {condition['key']}" if "key" in condition else ""
+    key = "" if condition.key is None else f" with the key {condition.key}"
     if len(found) == needed:
-        value = dict(zip((name for _, name in found), events, strict=True)) if len(topics) > 1 else events
-        value = events[0] if len(topics) == 1 and "first" not in condition else value
-        return ConditionResult(
-            WakeReason.MET, f"the event {format_names([name for _, name in found])}{key}", value, {"found": found}
-        )
-    missing = [
-        name for name in condition["event"] if len(topics) == 1 or all(name != found_name for _, found_name in found)
-    ]
-    summary = f"the event {format_names(missing)}{key}" + (
-        f" matching {condition['match']}" if "match" in condition else ""
-    )
-    summary += f" ({len(found)} of {needed} received)" * (needed > 1)
+        events, progress.events = progress.events, []
+        value = dict(zip(found.values(), events, strict=True)) if len(topics) > 1 else events
+        value = events[0] if len(topics) == 1 and condition.first is None else value
+        return ConditionResult(WakeReason.MET, f"the event {format_names([*found.values()])}{key}", value)
+    missing = [name for name in condition.names if len(topics) == 1 or name not in found.values()]
+    summary = f"the event {format_names(missing)}{key}"
+    if condition.match is not None:
+        summary += f" matching {condition.match}"
+    if needed > 1:
+        summary += f" ({len(found)} of {needed} received)"
+    if progress.unmatched_count:
+        summary += f" ({progress.unmatched_count:,} did not match, most recently {progress.last_unmatched})"
     return ConditionResult(
         None,
-        summary + f" ({unmatched:,} did not match, most recently {last})" * bool(unmatched),
-        None,
-        {
-            "start_offset": start_offset,
-            "after": after,
-            "found": found,
-            "events": events,
-            "unmatched": [unmatched, last],
-        },
-        [(name, condition.get("key", ANY_KEY)) for name in topics],
-        journal.now if after < journal.offset else None,
+        summary,
+        interests=[(name, ANY_KEY if condition.key is None else condition.key) for name in topics],
+        recheck_at=journal.now if progress.after < journal.offset else None,
     )
 
 
 def _read_next_entries(
-    check_context: CheckContext, wait: WaitRow, condition: JsonObject, after: int | None, start_offset: int
+    check_context: CheckContext, wait: WaitRow, condition: EventCondition, start_offset: int
 ) -> tuple[list[JournalEntryRow], int]:
     """Return the next entries in offset order, and the offset up to which the list is complete.
 
     Entries after `start_offset` arrived during the wait, so they are included regardless of their timestamps.
     """
-    rows = check_context.journal.rows
-    since = wait.at - condition["lookback"] * SECOND
-    key = condition.get("key")
+    rows, after, key = check_context.journal.rows, condition.progress.after, condition.key
+    since = wait.at - condition.lookback
     pages = []
-    for name in (format_topic("event", wait.project, item) for item in condition["event"]):
+    for name in (format_topic("event", wait.project, item) for item in condition.names):
         page_start = after or 0
         if after is None and not key:
             page_start = check_context.get_or_compute((name, since), partial(rows.get_offset_before, name, since))
@@ -117,17 +112,17 @@ def _read_next_entries(
     ), end
 
 
-def _matches(check_context: CheckContext, condition: JsonObject, entry: JournalEntryRow) -> bool:
-    check_context.journal.cost += _EVENT_COST + _CHARACTER_COST * (len(entry.body) + len(condition.get("match", "")))
-    if "match" not in condition:
+def _matches(check_context: CheckContext, condition: EventCondition, entry: JournalEntryRow) -> bool:
+    check_context.journal.cost += _EVENT_COST + _CHARACTER_COST * (len(entry.body) + len(condition.match or ""))
+    if condition.match is None:
         return True
     with (
         wrap_template_errors(f"awaits, match, for the event {entry.offset}"),
         check_context.journal.open_budget() as eval_budget,
     ):
         return evaluate_condition(
-            condition["match"],
-            {**condition["known"], "event": json.loads(entry.body)},
+            condition.match,
+            {**condition.variables, "event": json.loads(entry.body)},
             RenderBudget(eval_budget=eval_budget),
         )
 
@@ -144,35 +139,33 @@ EXPECTED_TOPIC_PREFIX = "promised:"
 _PARTITION_COST = 30_000
 
 
-def check_partitions(
-    check_context: CheckContext, wait: WaitRow, condition: JsonObject, _: JsonObject
-) -> ConditionResult:
+def check_partitions(check_context: CheckContext, wait: WaitRow, condition: DatasetCondition) -> ConditionResult:
     """Check whether enough partitions have a usable version.
 
     The runs that are expected to produce the missing partitions inherit the waiting task's priority.
     """
     return check_context.get_or_compute(
-        (wait.project, dump_json(condition)), partial(_evaluate_partitions, check_context, wait.project, condition)
+        (wait.project, dump_conditions([condition])),
+        partial(_evaluate_partitions, check_context, wait.project, condition),
     )
 
 
-def _evaluate_partitions(check_context: CheckContext, project: str, condition: JsonObject) -> ConditionResult:
-    if not condition["dataset"]:
+def _evaluate_partitions(check_context: CheckContext, project: str, condition: DatasetCondition) -> ConditionResult:
+    if not condition.paths:
         return ConditionResult(WakeReason.MET, "an empty list of times", [])
-    journal, partitions = check_context.journal, {path: split_data_path(project, path) for path in condition["dataset"]}
+    journal, partitions = check_context.journal, {path: split_data_path(project, path) for path in condition.paths}
     journal.cost += _PARTITION_COST * len(partitions)
-    newest, name = journal.rows.get_latest_versions(partitions.values()), partitions[condition["dataset"][0]][0]
+    newest, name = journal.rows.get_latest_versions(partitions.values()), partitions[condition.paths[0]][0]
     blockers = {
         path: blocker
         for path, partition in partitions.items()
         if (blocker := _get_unusable_reason(newest.get(partition), condition, journal.now))
     }
     usable = [newest[partition] for path, partition in partitions.items() if path not in blockers]
-    is_window = "days" in condition or "times" in condition
-    count = f" ({len(usable):,} of {len(partitions):,} available)" * is_window
-    if len(usable) >= condition.get("at_least", len(partitions)):
+    count = f" ({len(usable):,} of {len(partitions):,} available)" * condition.is_window
+    if len(usable) >= (condition.at_least or len(partitions)):
         message = format_names([path for path in partitions if path not in blockers]) + count
-        value = [*map(serialize_version, usable)] if is_window else serialize_version(usable[0])
+        value = [*map(serialize_version, usable)] if condition.is_window else serialize_version(usable[0])
         return ConditionResult(WakeReason.MET, message, value, read_offsets=[row.offset for row in usable])
     keys = [partitions[path][1] for path in blockers]
     producers = {
@@ -187,9 +180,9 @@ def _evaluate_partitions(check_context: CheckContext, project: str, condition: J
     )
 
 
-def _get_unusable_reason(version: DatasetVersionRow | None, condition: JsonObject, now: datetime) -> str | None:
+def _get_unusable_reason(version: DatasetVersionRow | None, condition: DatasetCondition, now: datetime) -> str | None:
     if version is None:
         return "not announced"
-    if rank_version_state(version.state) < rank_version_state(condition["quality"]):
+    if rank_version_state(version.state) < rank_version_state(condition.quality):
         return "not checked" if rank_version_state(version.state) else version.state
-    return "too old" if "max_age" in condition and now - version.at > condition["max_age"] * SECOND else None
+    return "too old" if condition.max_age and now - version.at > condition.max_age else None

@@ -11,22 +11,27 @@ whose outcome is no longer known never satisfies the window.
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from itertools import islice, product
-from typing import TypedDict
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId, get_creation_key
-from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import SECOND, format_timestamp
 from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, TimedRun, WaitRow, WakeReason
 from warrener.db.rows.schedules import BackfillRow, OccurrenceRow, OccurrenceState, ScheduleRow, build_schedule_name
+from warrener.events.conditions import (
+    MemberState,
+    RunsCondition,
+    WindowMembers,
+    dump_conditions,
+    load_conditions,
+)
 from warrener.events.graph import find_shortest_cycle
 from warrener.events.journal import EventJournal
 from warrener.events.topics import format_topic
@@ -38,39 +43,23 @@ from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
     CheckContext,
     ConditionResult,
-    JsonObject,
     format_names,
 )
 from warrener_services.scheduler.events.wait_changes import list_open_waits
 
-_BEFORE_FIRST, _EXPECTED, _SKIPPED, _PURGED = "before the first run", "expected", "skipped", "outcome purged"
-_RESTARTING = "about to run again"
+_STATE_LABELS: dict[str, str] = {
+    MemberState.BEFORE_FIRST: "before the first run",
+    MemberState.PURGED: "outcome purged",
+    MemberState.RESTARTING: "about to run again",
+}
 _FAILED_STATES = (RunState.FAILED, RunState.CANCELLED)
-_ADVICE = {_BEFORE_FIRST: "before_first: ignore", _SKIPPED: "skipped: ok"}
+_ADVICE: dict[str, str] = {MemberState.BEFORE_FIRST: "before_first: ignore", MemberState.SKIPPED: "skipped: ok"}
 _RESTART_POLL = 5 * SECOND
 """A rejected restart produces no event, so the window is checked again after this interval."""
 _MAX_ROWS = 5 * MAX_WINDOW_MEMBERS
 _MEMBER_COST, _SEARCH_COST = 50_000, 10_000
-_MemberState = tuple[str, RunId | None]
-
-
-class WindowMembers(TypedDict, total=False):
-    """The resolved members of a window, which are stored in the progress of its wait."""
-
-    runs: Sequence[RunId]
-    """The runs of a workflow without a schedule, or the runs found by `LAST_RUN` or `LAST_SUCCESS`."""
-    times: Sequence[str]
-    """The logical times of a schedule."""
-    missing: int
-    """The number of members that do not exist or are no longer known."""
-    missing_reason: str
-    version: int
-    """The workflow version for which the times were recomputed."""
-    is_pending: bool
-    """Whether the members have not appeared yet.
-
-    This does not end with the interval, because a run with a logical time in the interval may be submitted late.
-    """
+_Member = tuple[str, RunId | None]
+"""The `MemberState` or `RunState` of a member, and its run if it has one."""
 
 
 def get_time_key(logical: datetime | None) -> str:
@@ -78,19 +67,19 @@ def get_time_key(logical: datetime | None) -> str:
     return "" if logical is None else format_timestamp(logical)
 
 
-def check_run_window(
-    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
-) -> ConditionResult:
+def check_run_window(check_context: CheckContext, wait: WaitRow, condition: RunsCondition) -> ConditionResult:
     """Check the members of a run window.
 
     Raises:
         TaskFailedError: With the cause `REJECTED`, if the window can never be satisfied.
     """
-    cache_key = wait.project, dump_json(condition), dump_json(progress.get("members"))
-    found = check_context.get_or_compute(
-        cache_key, partial(_evaluate_window, check_context.journal, wait.project, condition, progress.get("members"))
+    progress = condition.progress
+    found, progress.members = check_context.get_or_compute(
+        (wait.project, dump_conditions([condition]), progress.members),
+        partial(_evaluate_window, check_context.journal, wait.project, condition),
     )
-    if awaited_runs := found.progress.get("awaited_runs"):
+    progress.awaited_runs = found.awaited_runs
+    if awaited_runs := found.awaited_runs:
         check_context.cache.setdefault(("new", wait.root), set()).update(awaited_runs)
         if cycle := find_shortest_cycle(
             wait.root, lambda run: awaited_runs if run == wait.root else _get_awaited_runs(check_context, run)
@@ -108,33 +97,32 @@ def _get_awaited_runs(check_context: CheckContext, run: str) -> set[str]:
         return {
             other
             for wait in waits
-            for progress in json.loads(wait.progress)
-            for other in progress.get("awaited_runs", ())
+            for condition in load_conditions(wait)
+            if isinstance(condition, RunsCondition)
+            for other in condition.progress.awaited_runs
         }
 
     return {*check_context.get_or_compute(("stored", run), load_stored), *check_context.cache.get(("new", run), ())}
 
 
 def _evaluate_window(
-    journal: EventJournal, project: str, condition: JsonObject, members: WindowMembers | None
-) -> ConditionResult:
-    name = build_schedule_name(project, condition["workflow"])
+    journal: EventJournal, project: str, condition: RunsCondition
+) -> tuple[ConditionResult, WindowMembers | None]:
+    """Return the result of a window, and its members unless they must be resolved again at the next check."""
+    name, members = build_schedule_name(project, condition.workflow), condition.progress.members
     row = journal.tx.schedules.load([name]).get(name)
-    if not members or members.get("is_pending"):
-        members = _resolve_members(journal, name, row, condition, has_waited=bool(members))
-    elif row is not None and _was_rescheduled(row, members.get("times", ())):
-        members = {**_resolve_members(journal, name, row, condition, has_waited=True), "version": row.deployed.version}
-    member_states: dict[str, _MemberState] = {
-        f"an earlier run ({n + 1})": (members["missing_reason"], None) for n in range(members.get("missing", 0))
+    if members is None or members.is_pending:
+        members = _resolve_members(journal, name, row, condition, has_waited=members is not None)
+    elif row is not None and _was_rescheduled(row, members.times):
+        members = _resolve_members(journal, name, row, condition, has_waited=True)
+        members = replace(members, version=row.deployed.version)
+    member_states: dict[str, _Member] = {
+        f"an earlier run ({n + 1})": (members.missing_state, None) for n in range(members.missing)
     }
-    runs = (
-        {row_of_run.run: row_of_run for row_of_run in journal.rows.list_runs_by_id(members["runs"])}
-        if members.get("runs")
-        else {}
-    )
-    member_states |= _get_run_states(journal, row, members.get("runs", ()), runs)
-    if "times" in members and row is not None:
-        member_states |= _get_time_states(journal, row, members["times"])
+    runs = {item.run: item for item in journal.rows.list_runs_by_id(members.runs)} if members.runs else {}
+    member_states |= _get_run_states(journal, row, members.runs, runs)
+    if members.times and row is not None:
+        member_states |= _get_time_states(journal, row, members.times)
     recurrences = (
         load_schedule(row.deployed.rule).timetable.recurrences if row is not None and row.deployed.rule else ()
     )
@@ -142,32 +130,31 @@ def _evaluate_window(
     journal.cost += _MEMBER_COST * len(member_states) + _SEARCH_COST * searches
     # The events of a run without a logical time use the empty key.
     keys = {
-        *members.get("times", ()),
+        *members.times,
         *(key for run in runs.values() for key in (get_time_key(run.time), get_time_key(None))),
     }
-    is_resolved = not members.get("missing") or (
-        members["missing_reason"] == _BEFORE_FIRST and condition["before_first"] == "ignore"
+    is_resolved = not members.missing or (
+        members.missing_state is MemberState.BEFORE_FIRST and condition.before_first == "ignore"
     )
     keys = keys if is_resolved and member_states and len(keys) <= MAX_INTEREST_KEYS else {ANY_KEY}
     found = (
         _decide_window(condition, member_states)
         if member_states
-        else ConditionResult(None, f"a run of {condition['workflow']} in {condition['runs']}")
+        else ConditionResult(None, f"a run of {condition.workflow} in {condition.runs}")
     )
     interests = [
         *found.interests,
-        *((format_topic("runs", project, condition["workflow"]), key) for key in sorted(keys)),
+        *((format_topic("runs", project, condition.workflow), key) for key in sorted(keys)),
     ]
-    return found._replace(
-        message=found.message
-        + (f" (recomputed for workflow version {members['version']})" if "version" in members else ""),
+    found = found._replace(
+        message=found.message + (f" (recomputed for workflow version {members.version})" if members.version else ""),
         interests=interests,
         recheck_at=journal.now + _RESTART_POLL
-        if any(state == _RESTARTING for state, _ in member_states.values())
+        if any(state == MemberState.RESTARTING for state, _ in member_states.values())
         else None,
         search_count=searches,
-        progress={**found.progress, "members": members if is_resolved else None},
     )
+    return found, members if is_resolved else None
 
 
 def _was_rescheduled(row: ScheduleRow, texts: Sequence[str]) -> bool:
@@ -182,37 +169,37 @@ def _was_rescheduled(row: ScheduleRow, texts: Sequence[str]) -> bool:
 
 
 def _resolve_members(
-    journal: EventJournal, name: str, row: ScheduleRow | None, condition: JsonObject, *, has_waited: bool
+    journal: EventJournal, name: str, row: ScheduleRow | None, condition: RunsCondition, *, has_waited: bool
 ) -> WindowMembers:
-    window, (start, end) = parse_window(condition["runs"]), map(datetime.fromisoformat, condition["interval"])
+    window, (start, end) = parse_window(condition.runs), condition.interval
     is_scheduled = row is not None and row.deployed.rule is not None
     if window.counts_runs:
         return _resolve_last_runs(journal, name, window, end, is_scheduled=is_scheduled)
     if row is None or not is_scheduled:
-        found = [run.run for run in reversed(journal.rows.list_runs_between(name, start, end, MAX_WINDOW_MEMBERS + 1))]
+        between = journal.rows.list_runs_between(name, start, end, MAX_WINDOW_MEMBERS + 1)
+        found = tuple(run.run for run in reversed(between))
         if (purged_until := journal.rows.get_purged_until(name)) is not None and start <= purged_until:
-            return {"runs": found, "missing": 1, "missing_reason": _PURGED}
-        if len(found) < condition.get("at_least", 1) and (
-            has_waited or (end > journal.now and not condition.get("is_own"))
-        ):
-            return {"is_pending": True}
+            return WindowMembers(runs=found, missing=1, missing_state=MemberState.PURGED)
+        if len(found) < (condition.at_least or 1) and (has_waited or (end > journal.now and not condition.is_own)):
+            return WindowMembers(is_pending=True)
         if not found:
             earlier_runs = journal.rows.list_runs_between(name, MIN_DATETIME, start, 1)
-            return {"missing": 1, "missing_reason": _SKIPPED if earlier_runs else _BEFORE_FIRST}
-        members: WindowMembers = {"runs": found}
-        count = len(found)
+            return WindowMembers(
+                missing=1, missing_state=MemberState.SKIPPED if earlier_runs else MemberState.BEFORE_FIRST
+            )
+        members, count = WindowMembers(runs=found), len(found)
     else:
         times = _list_logical_times(journal, row, start, end)
-        members, count = {"times": times}, len(times)
-        if not times and condition.get("is_own"):
-            return {"missing": 1, "missing_reason": _BEFORE_FIRST}
-    if not condition.get("at_least", 1) <= count <= MAX_WINDOW_MEMBERS:
+        members, count = WindowMembers(times=tuple(times)), len(times)
+        if not times and condition.is_own:
+            return WindowMembers(missing=1, missing_state=MemberState.BEFORE_FIRST)
+    if not (condition.at_least or 1) <= count <= MAX_WINDOW_MEMBERS:
         count_text = f"more than {MAX_WINDOW_MEMBERS:,}" if count > MAX_WINDOW_MEMBERS else f"{count or 'no'}"
         message = (
-            f"{condition['workflow']} has {count_text} runs from {format_timestamp(start)} to {format_timestamp(end)}"
+            f"{condition.workflow} has {count_text} runs from {format_timestamp(start)} to {format_timestamp(end)}"
         )
         raise TaskFailedError(
-            FailureCause.REJECTED, f"the window {condition['runs']} can never be met: {message}; choose another window"
+            FailureCause.REJECTED, f"the window {condition.runs} can never be met: {message}; choose another window"
         )
     return members
 
@@ -233,11 +220,11 @@ def _resolve_last_runs(
     purged_until = journal.rows.get_purged_until(name)
     known = [run.run for run in found.values() if purged_until is None or run.time > purged_until]
     last = known[-window.last : count]
-    return {
-        "runs": last[::-1],
-        "missing": window.size - len(last),
-        "missing_reason": _PURGED if purged_until else _BEFORE_FIRST,
-    }
+    return WindowMembers(
+        runs=tuple(reversed(last)),
+        missing=window.size - len(last),
+        missing_state=MemberState.PURGED if purged_until else MemberState.BEFORE_FIRST,
+    )
 
 
 def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime, end: datetime) -> list[str]:
@@ -261,20 +248,22 @@ def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime
 
 def _get_run_states(
     journal: EventJournal, row: ScheduleRow | None, members: Sequence[RunId], runs: Mapping[RunId, TimedRun]
-) -> dict[str, _MemberState]:
+) -> dict[str, _Member]:
     """Return the states of members that are runs. A later run with the same logical time replaces a failed one."""
-    member_states = {run: (_get_run_state(runs[run]) if run in runs else _PURGED, run) for run in members}
+    member_states = {run: (_get_run_state(runs[run]) if run in runs else MemberState.PURGED, run) for run in members}
     failed = {
         item.time.isoformat(): item.run
         for item in sorted(runs.values(), key=TimedRun.get_sort_key)
         if _get_run_state(item) in _FAILED_STATES
     }
     latest = _get_time_states(journal, row, [*failed]) if failed and row is not None and row.deployed.rule else {}
-    replaced = {failed[text]: item for text, item in latest.items() if item[0] == _EXPECTED or item[1] is not None}
+    replaced = {
+        failed[text]: item for text, item in latest.items() if item[0] == MemberState.EXPECTED or item[1] is not None
+    }
     return {f"run {run}": replaced.get(run, item) for run, item in member_states.items()}
 
 
-def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[str]) -> dict[str, _MemberState]:
+def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[str]) -> dict[str, _Member]:
     """Return the states of members that are logical times. A failure counts only if no further run is expected."""
     times = [*map(datetime.fromisoformat, texts)]
     span = row.name, times[0], times[-1] + EPSILON, _MAX_ROWS
@@ -294,16 +283,16 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
     first = journal.tx.occurrences.get_first_scheduled_time(row.name) or row.next_at
     found = {**_get_archived_runs(history), **{item.run: item for item in journal.rows.list_runs_between(*span)}}
     runs = {item.time: item for item in sorted(found.values(), key=_get_run_rank)}
-    member_states: dict[str, _MemberState] = {}
+    member_states: dict[str, _Member] = {}
     for text, time in zip(texts, times, strict=True):
         run = runs.get(time)
         if run is None:
             member_states[text] = _get_state_without_run(row, time, occurrence_states[time], first), None
         elif (
             _get_run_state(run) in _FAILED_STATES
-            and _get_state_without_run(row, time, occurrence_states[time], first) == _EXPECTED
+            and _get_state_without_run(row, time, occurrence_states[time], first) == MemberState.EXPECTED
         ):
-            member_states[text] = _EXPECTED, None
+            member_states[text] = MemberState.EXPECTED, None
         else:
             member_states[text] = _get_run_state(run), run.run
     return member_states
@@ -326,7 +315,7 @@ def _get_archived_runs(occurrences: Sequence[OccurrenceRow]) -> dict[RunId, Time
 
 
 def _get_run_state(run: TimedRun) -> str:
-    return _RESTARTING if run.is_restarting else run.state
+    return MemberState.RESTARTING if run.is_restarting else run.state
 
 
 def _get_run_rank(run: TimedRun) -> tuple[bool, bool, datetime, str]:
@@ -344,43 +333,49 @@ def _get_state_without_run(
 ) -> str:
     if occurrence_states:
         return (
-            _EXPECTED
+            MemberState.EXPECTED
             if OccurrenceState.WAITING in occurrence_states
-            else _PURGED
+            else MemberState.PURGED
             if OccurrenceState.STARTED in occurrence_states
-            else _SKIPPED
+            else MemberState.SKIPPED
         )
     if row.deployed.rule is None:
-        return _SKIPPED
+        return MemberState.SKIPPED
     timetable = load_schedule(row.deployed.rule).timetable
     if time <= row.deployed.since or time < timetable.begins_at:
-        return _EXPECTED if time == row.next_at else _SKIPPED if first and first < time else _BEFORE_FIRST
-    return _EXPECTED if time > row.cursor and timetable.seek(time - EPSILON) == time else _SKIPPED
+        return (
+            MemberState.EXPECTED
+            if time == row.next_at
+            else MemberState.SKIPPED
+            if first and first < time
+            else MemberState.BEFORE_FIRST
+        )
+    return MemberState.EXPECTED if time > row.cursor and timetable.seek(time - EPSILON) == time else MemberState.SKIPPED
 
 
-def _decide_window(condition: JsonObject, member_states: Mapping[str, _MemberState]) -> ConditionResult:
+def _decide_window(condition: RunsCondition, member_states: Mapping[str, _Member]) -> ConditionResult:
     """Determine from the states of its members whether a window is satisfied, has failed or is still pending."""
     outcomes: dict[str, str] = {
         RunState.SUCCEEDED: "met",
-        RunState.FAILED: condition["failed"],
-        RunState.CANCELLED: condition["failed"],
-        _BEFORE_FIRST: condition["before_first"],
-        _SKIPPED: "ignore" if condition["skipped"] == "ok" else "fail",
-        _PURGED: "fail",
+        RunState.FAILED: condition.failed,
+        RunState.CANCELLED: condition.failed,
+        MemberState.BEFORE_FIRST: condition.before_first,
+        MemberState.SKIPPED: "ignore" if condition.skipped == "ok" else "fail",
+        MemberState.PURGED: "fail",
     }
     by_outcome = defaultdict[str, list[str]](list)
     for name, (state, run) in member_states.items():
         by_outcome[outcomes.get(state, "wait")].append(
-            f"{name} ({f'run {run} ' if run and run not in name else ''}{state})"
+            f"{name} ({f'run {run} ' if run and run not in name else ''}{_STATE_LABELS.get(state, state)})"
         )
     states = [state for state, _ in member_states.values()]
     others = "".join(
-        f", {states.count(candidate):,} {candidate}"
-        for candidate in (_BEFORE_FIRST, _SKIPPED, _PURGED)
+        f", {states.count(candidate):,} {_STATE_LABELS.get(candidate, candidate)}"
+        for candidate in (MemberState.BEFORE_FIRST, MemberState.SKIPPED, MemberState.PURGED)
         if candidate in states
     )
-    message = f"{condition['workflow']} in {condition['runs']}: {len(by_outcome['met']):,} of {len(states):,}{others}"
-    needed = condition.get("at_least", len(states) - len(by_outcome["ignore"]))
+    message = f"{condition.workflow} in {condition.runs}: {len(by_outcome['met']):,} of {len(states):,}{others}"
+    needed = condition.at_least or len(states) - len(by_outcome["ignore"])
     if len(by_outcome["met"]) >= needed:
         return ConditionResult(
             WakeReason.MET, message, [run for state, run in member_states.values() if state == RunState.SUCCEEDED]
@@ -400,7 +395,6 @@ def _decide_window(condition: JsonObject, member_states: Mapping[str, _MemberSta
     return ConditionResult(
         None,
         f"{message}; missing: {format_names(by_outcome['wait'])}",
-        None,
-        {"awaited_runs": [] if spare else active},
-        inheritances,
+        interests=inheritances,
+        awaited_runs=[] if spare else active,
     )

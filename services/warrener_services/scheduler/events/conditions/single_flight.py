@@ -13,46 +13,47 @@ Followers are notified when their leader becomes idle, and poll only while it st
 
 from __future__ import annotations
 
-import json
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import partial
 
 from warrener.core.ids import TaskRef, get_run_shard
 from warrener.core.task_states import TaskState, WaitType
-from warrener.core.timezones import SECOND
 from warrener.db.rows.events import INHERITANCE_TOPIC, CacheEntryRow, WaitRow, WakeReason, WakeupRow
+from warrener.events.conditions import (
+    CacheCondition,
+    load_only_condition,
+)
 from warrener.events.journal import EventJournal
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_wait_name
-from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult, JsonObject
+from warrener.scheduling.wait_state import CacheOutcome
+from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
 """The range of a follower's wait for an idle leader. The wait doubles each time the follower has itself handed over."""
 
 
-def check_cache(
-    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject
-) -> ConditionResult:
-    """Return the cached result for a key, or wait for the key's leader, or become its leader.
-
-    `condition["missing"]` is the ticket of a cached result whose files are missing, and `condition["counted"]` records
-    how the hit on it was counted. `condition["queue"]` is equal for tasks that need the same workers and limits.
-    `condition["handovers"]` is the number of times that the task has given up leadership.
-    """
-    journal, key, counted = check_context.journal, condition["key"], progress.get("counted", condition.get("counted"))
+def check_cache(check_context: CheckContext, wait: WaitRow, condition: CacheCondition) -> ConditionResult:
+    """Return the cached result for a key, or wait for the key's leader, or become its leader."""
+    journal, key, counted = check_context.journal, condition.key, condition.progress.counted or condition.counted
     result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
     if result is not None and result.output is None:
-        return _follow_leader(check_context, wait, condition, progress, result)
-    is_missing = result is not None and result.ticket == condition.get("missing")
-    if result is not None and not is_missing and wait.at - result.at < condition["ttl"] * SECOND:
-        progress = _update_stats(check_context, wait, counted, counted or "hits")
+        return _follow_leader(check_context, wait, condition, result)
+    is_missing = result is not None and result.ticket == condition.missing_ticket
+    if result is not None and not is_missing and wait.at - result.at < condition.ttl:
+        _count_lookup(check_context, wait, condition, counted or "hits")
         producer = {"run": result.run, "n": result.n, "attempt": result.attempt}
-        hit = {"output": result.output, "producer": producer, "ticket": result.ticket, **progress}
-        return ConditionResult(WakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit, progress)
+        hit = {
+            "output": result.output,
+            "producer": producer,
+            "ticket": result.ticket,
+            "counted": condition.progress.counted,
+        }
+        return ConditionResult(WakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit)
     result = CacheEntryRow(
         key,
         wait.project,
-        condition["workflow"],
-        condition["task"],
+        condition.workflow,
+        condition.task,
         wait.run,
         wait.n,
         wait.root,
@@ -63,34 +64,35 @@ def check_cache(
     check_context.cache[CACHE_TOPIC, key] = result
     journal.cache_stats[wait.project]["gone"] += is_missing
     message = f"cache miss{', because the cached files no longer exist' * is_missing}; the key is {key}"
-    value = {"has_followed": counted == "waited"}
-    return ConditionResult(WakeReason.LEAD, message, value, _update_stats(check_context, wait, counted, "executed"))
+    _count_lookup(check_context, wait, condition, "executed")
+    return ConditionResult(WakeReason.LEAD, message, {"has_followed": counted == "waited"})
 
 
 def _follow_leader(
-    check_context: CheckContext, wait: WaitRow, condition: JsonObject, progress: JsonObject, result: CacheEntryRow
+    check_context: CheckContext, wait: WaitRow, condition: CacheCondition, result: CacheEntryRow
 ) -> ConditionResult:
     """Wait for the leader of a key, and request a handover if it has been idle for too long."""
     ref, now = TaskRef(result.run, result.n), check_context.journal.now
-    counted = _update_stats(check_context, wait, progress.get("counted", condition.get("counted")), "waited")
+    _count_lookup(check_context, wait, condition, "waited")
     message = f"the result of {result.run}/{result.task}, which has the same cache key"
     pending = ConditionResult(
-        None, message, None, counted, [(CACHE_TOPIC, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
+        None, message, interests=[(CACHE_TOPIC, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
     )
     is_idle, queue = check_context.get_or_compute(
         ("leader", result.ticket), partial(_get_leader_status, check_context.journal, result)
     )
-    if not is_idle or queue == condition["queue"]:
+    if not is_idle or queue == condition.queue_digest:
+        condition.progress.idle_since = None
         return pending
-    idle_since = max(result.at, datetime.fromisoformat(progress["idle_since"]) if "idle_since" in progress else now)
-    recheck_at = idle_since + min(_MIN_IDLE * 2 ** min(condition.get("handovers", 0), 10), _MAX_IDLE)
+    idle_since = condition.progress.idle_since = max(result.at, condition.progress.idle_since or now)
+    recheck_at = idle_since + min(_MIN_IDLE * 2 ** min(condition.handovers, 10), _MAX_IDLE)
     if recheck_at <= now:
         recheck_at = now + min(now - idle_since, _MAX_IDLE)
         if not check_context.get_or_compute(("paused", wait.run), partial(_is_paused, check_context.journal, wait)):
             check_context.get_or_compute(
                 ("handover", result.ticket), partial(_request_handover, check_context.journal, result)
             )
-    return pending._replace(progress={**counted, "idle_since": idle_since.isoformat()}, recheck_at=recheck_at)
+    return pending._replace(recheck_at=recheck_at)
 
 
 def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bool, str | None]:
@@ -104,7 +106,7 @@ def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bo
     wait = (
         None if leader.state is TaskState.WAITING else journal.rows.waits.get_one(format_wait_name(ref, WaitType.CACHE))
     )
-    return True, None if wait is None else json.loads(wait.conditions)[0]["queue"]
+    return True, None if wait is None else load_only_condition(wait, CacheCondition).queue_digest
 
 
 def _is_paused(journal: EventJournal, wait: WaitRow) -> bool:
@@ -118,9 +120,10 @@ def _request_handover(journal: EventJournal, result: CacheEntryRow) -> None:
     journal.shards_to_wake.add(shard)
 
 
-def _update_stats(check_context: CheckContext, wait: WaitRow, previous: str | None, outcome: str) -> JsonObject:
-    """Count a cache lookup under exactly one outcome, replacing the `previous` outcome if there is one."""
+def _count_lookup(check_context: CheckContext, wait: WaitRow, condition: CacheCondition, outcome: CacheOutcome) -> None:
+    """Count a cache lookup under exactly one outcome, replacing its previous outcome if there is one."""
     stats = check_context.journal.cache_stats[wait.project]
+    previous = condition.progress.counted or condition.counted
     stats.update({"lookups": 1} if previous is None else {previous: -1})
     stats[outcome] += 1
-    return {"counted": outcome}
+    condition.progress.counted = outcome
