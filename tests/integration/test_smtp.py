@@ -143,7 +143,7 @@ async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
         port = silent.sockets[0].getsockname()[1]
         verdict, outcome = await send_email(authority, f"plain://127.0.0.1:{port}", f"plain://127.0.0.1:{second.port}")
         await ended.wait()
-    assert (verdict, got.is_set(), second.mails) == ("unclear", True, [])
+    assert (verdict, got.is_set(), second.mails) == ("unconfirmed", True, [])
     assert "did not respond in time (at the mail step)" in outcome
 
 

@@ -107,7 +107,7 @@ def test_patterns_in_code_are_discovered() -> None:
     places = {use.place.partition(":")[0] for use in USES}
 
     assert {
-        "warrener.scheduling.alerts._ESCAPE_SEQUENCES",
+        "warrener.core.control_characters._ESCAPE_SEQUENCES",
         "warrener.scheduling.alerts._SECRET_PATTERN",
         "warrener.messages.base",
         "warrener_plugins.importers.base",
