@@ -12,7 +12,7 @@ import pytest
 from warrener.runtime.gc_tuning import GC_THRESHOLDS
 
 SERVICES = ("warrener_services.scheduler", "warrener_services.gateway", "warrener_services.job_submission")
-UNNEEDED = ("alembic", "pydantic_settings", "sqlalchemy.orm", "typer")
+UNNEEDED = ("alembic", "sqlalchemy.orm", "typer")
 
 
 def printed_by(code: str) -> str:

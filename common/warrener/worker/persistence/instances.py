@@ -18,7 +18,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-import psutil
 import structlog
 
 from warrener.core.ids import AttemptRef
@@ -132,13 +131,13 @@ def _open_lock_file(directory: Path) -> int:
 def _describe_lock_holder(descriptor: int) -> str:
     """Describe the process that holds the lock, which may be a user's job."""
     lock = os.fstat(descriptor)
-    with suppress(OSError, psutil.Error):
+    with suppress(OSError):
         for line in Path("/proc/locks").read_text().splitlines():
             match line.split():
                 case [_, "FLOCK", _, _, pid, lock_id, *_] if lock_id.endswith(f":{lock.st_ino}") and _has_file_open(
                     pid, lock
                 ):
-                    return f"{pid} ({psutil.Process(int(pid)).name()})"
+                    return f"{pid} ({Path(f'/proc/{pid}/comm').read_text(errors='replace').strip()})"
     return "unknown (in another container or on another host)"
 
 
