@@ -21,7 +21,7 @@ APP, NAME, SITE, SLOTS = "words", "words-1", "words", 4
 ME = {"worker": NAME, "instance_id": uuid.uuid4().hex}
 
 
-def shard_of(run: str) -> int:
+def get_shard(run: str) -> int:
     high, low = ("0123456789abcdefghjkmnpqrstvwxyz".index(character) for character in run[-2:])
     return 32 * high + low
 
@@ -56,7 +56,7 @@ class Worker:
         key = (kind, *ref(attempt).values())
         while True:
             future = self.pending[key] = asyncio.get_running_loop().create_future()
-            await self.publish("warrener.reports", str(shard_of(attempt["run"])), kind, **fields)
+            await self.publish("warrener.reports", str(get_shard(attempt["run"])), kind, **fields)
             try:
                 return await asyncio.wait_for(future, timeout=10)  # The reply may precede the publisher confirm.
             except TimeoutError:

@@ -153,12 +153,14 @@ async def test_each_occurrence_has_one_run_while_two_schedulers_are_killed(
         ended = await store.now()
         seconds = [began.replace(microsecond=0) + n * SECOND for n in range(1, (ended - began) // SECOND)]
 
-        def fired(tx: Transaction) -> list[list[datetime]]:
+        def list_logical_times(tx: Transaction) -> list[list[datetime]]:
             runs = [tx.runs.list(RunFilter(workflow=workflow["workflow"], limit=1_000)) for workflow in workflows]
             return [sorted(run.logical_time for run in its)[: len(seconds)] for its in runs]
 
         await wait_until(
-            lambda: store.read(fired), lambda found: found == [seconds] * len(names), timeout_s=END_WITHIN_S
+            lambda: store.read(list_logical_times),
+            lambda found: found == [seconds] * len(names),
+            timeout_s=END_WITHIN_S,
         )
         for name in names:
             await store.transact(lambda tx, name=name: tx.schedules.set_paused(name, ended, "done"))

@@ -183,10 +183,10 @@ async def test_alert_with_out_of_range_time_is_dropped_and_next_is_sent(
 ) -> None:
     await testbed.broker.declare([ALERTS_QUEUE])
     async with testbed.run_processors(testbed.make_processor()):
-        reported = build_alert_message(failed(1), NOW, message_id="m1")
+        message = build_alert_message(failed(1), NOW, message_id="m1")
         for moment in ("9999-12-31T23:59:59-14:00", "0001-01-01T00:00:00+23:59"):
-            body = json.dumps({**json.loads(reported.body), "at": moment}).encode()
-            await testbed.broker.publish(replace(reported, body=body))
+            body = json.dumps({**json.loads(message.body), "at": moment}).encode()
+            await testbed.broker.publish(replace(message, body=body))
         await testbed.broker.publish(build_alert_message(DEAD, NOW, message_id="m2"))
         (mail,) = await server.wait_for_mails(1)
 
@@ -195,13 +195,13 @@ async def test_alert_with_out_of_range_time_is_dropped_and_next_is_sent(
 
 
 async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: AlertingTestbed, server: MailServer) -> None:
-    def reported() -> int:
+    def count_reported() -> int:
         subjects = [mail["Subject"].split() for mail in server.mails]
         return sum(int(args[1].replace(",", "")) for args in subjects if args[2:4] == ["tasks", "failed"])
 
     await testbed.raise_alerts(*(failed(n) for n in range(10_000)))
     async with testbed.run_processors(testbed.make_processor()):
-        await server.wait_until(lambda: reported() == 10_000)
+        await server.wait_until(lambda: count_reported() == 10_000)
 
     # Normally two, but three if the machine is so slow that processing takes longer than the 2 s window.
     assert len(server.mails) <= 3

@@ -288,14 +288,14 @@ async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, m
     (batches(tmp_path)[0] / "submitted").unlink()
     (first.get_attempt_dir(REF) / "owner").write_text("damaged")
 
-    def forgets(query: BatchCommand[Any]) -> CommandResult | None:
+    def respond_without_job(query: BatchCommand[Any]) -> CommandResult | None:
         return (
             CommandResult(1, stderr="Slurm temporarily unable")
             if query.argv[0] == "sbatch"
             else respond_with_no_jobs(query)
         )
 
-    later = make_target(runner=InterceptingRunner(slurm.env, forgets))
+    later = make_target(runner=InterceptingRunner(slurm.env, respond_without_job))
     assert (await wait_for_end(later, await start_job(later, job(*shell("echo ran >> count"))))).exit_code == 0
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 

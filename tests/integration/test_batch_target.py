@@ -234,17 +234,17 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     assignment = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done")
     execution = asyncio.create_task(worker.executor.execute(assignment))
 
-    def reported() -> str:
+    def get_progress_message() -> str:
         return assignment.progress.message if assignment.progress is not None else "nothing"
 
-    await wait_until(reported, lambda args: "is held in Slurm (JobHeldUser)" in args)
+    await wait_until(get_progress_message, lambda args: "is held in Slurm (JobHeldUser)" in args)
     (row,) = [
         row
         for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
         if row.phase == "held"
     ]
     slurm.run("scontrol", "release", row.batch_id)
-    await wait_until(reported, lambda args: not args)
+    await wait_until(get_progress_message, lambda args: not args)
     (worker.run_dir / "go").touch()
     assert await execution == {"exit_code": 0}
 

@@ -155,7 +155,7 @@ async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbi
             seen.update(delivery.body.decode() for delivery in deliveries)
             await subscription.ack(deliveries)
 
-    async def enough(more: int) -> None:
+    async def wait_for_confirms(more: int) -> None:
         count = len(confirmed) + more
         await wait_until(lambda: len(confirmed) >= count, timeout_s=60)
 
@@ -165,13 +165,13 @@ async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbi
             for number, broker in enumerate(brokers):
                 tasks.create_task(publish(broker, str(number)))
             consuming = [tasks.create_task(consume(subscription)) for subscription in subscriptions]
-            await enough(300)
+            await wait_for_confirms(300)
             for victim in rabbitmq_cluster.nodes[:2]:
                 await asyncio.to_thread(victim.kill)
-                await enough(300)
+                await wait_for_confirms(300)
                 await asyncio.to_thread(victim.start)
                 await asyncio.to_thread(rabbitmq_cluster.wait_for_all_nodes)
-                await enough(300)
+                await wait_for_confirms(300)
             stop.set()
             await wait_until(lambda: seen >= set(confirmed))
             for task in consuming:

@@ -96,10 +96,10 @@ async def test_silent_partition_is_detected_within_20_s_and_recovers_within_10_s
         await receive_until(jobs, "before")
         proxy.cut(*directions)
 
-        async def noticed() -> bool:
+        async def has_detected_outage() -> bool:
             return bool(broker.get_error())
 
-        assert await seconds_until(noticed) < 20
+        assert await seconds_until(has_detected_outage) < 20
         proxy.heal()
         began_s = time.monotonic()
         await publish_until_taken(broker, "after")
@@ -279,10 +279,10 @@ async def test_partitioned_worker_is_used_again_after_partition_heals(tmp_path: 
         waiting = [await submit_run(client, JOB) for _ in range(20)]
         assert await measure_recovery_s(client) < 5  # The other services are not affected.
 
-        async def noticed() -> bool:
+        async def has_detected_outage() -> bool:
             return "broker unreachable" in fleet.read_log("job_submission")
 
-        took_s = await seconds_until(noticed)
+        took_s = await seconds_until(has_detected_outage)
         print(f"cut off: noticed after {took_s:.1f} s")  # noqa: T201
         assert took_s < 20
         proxy.heal()

@@ -133,7 +133,7 @@ async def start_health_endpoint(
         await asyncio.wait([serving])
 
 
-async def fine() -> str:
+async def passing_check() -> str:
     return ""
 
 
@@ -142,7 +142,7 @@ async def failing_check() -> str:
 
 
 async def test_health_is_200_when_required_checks_pass(tmp_path: Path) -> None:
-    async with start_health_endpoint(Settings(state=tmp_path), broker=fine, gossip=failing_check) as client:
+    async with start_health_endpoint(Settings(state=tmp_path), broker=passing_check, gossip=failing_check) as client:
         answer = await client.get("/health")
         assert answer.status_code == 200
         report = HealthReport.model_validate_json(answer.content)
@@ -155,7 +155,9 @@ async def test_health_is_200_when_required_checks_pass(tmp_path: Path) -> None:
 
 async def test_health_is_503_with_reason_while_live_is_200(tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{find_free_port()}"
-    async with start_health_endpoint(Settings(state=tmp_path, health=url), broker=fine, store=failing_check) as client:
+    async with start_health_endpoint(
+        Settings(state=tmp_path, health=url), broker=passing_check, store=failing_check
+    ) as client:
         answer = await client.get("/health")
         assert answer.status_code == 503
         assert answer.json()["dependencies"]["store"] == {"error": "the database is away", "required": True}
@@ -166,7 +168,7 @@ async def test_health_is_503_with_reason_while_live_is_200(tmp_path: Path) -> No
 
 
 async def test_malformed_requests_do_not_break_endpoint(tmp_path: Path) -> None:
-    async with start_health_endpoint(Settings(state=tmp_path), broker=fine) as client:
+    async with start_health_endpoint(Settings(state=tmp_path), broker=passing_check) as client:
         for text in (b"hello\r\n\r\n", b"GET /health\r\n\r\n", b"x" * 100_000, b""):
             reader, writer = await asyncio.open_unix_connection(tmp_path / "health/me.sock")
             writer.write(text)

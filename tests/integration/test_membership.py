@@ -42,7 +42,7 @@ class Listener:
         self._broker = broker
         self._changed = asyncio.Condition()
 
-    def beat(self, member: str) -> None:
+    def record_heartbeat(self, member: str) -> None:
         """Record a heartbeat from a worker on this member's host."""
         heartbeat = Heartbeat(
             worker="job-a",
@@ -124,7 +124,7 @@ async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
         for agent in agents[1:]:
             await asyncio.to_thread(agent.start)
         took = {"join": await listener.until(lambda: listener.status("doe") == "alive", within_s=UPDATE_TIMEOUT_S)}
-        listener.beat("doe")
+        listener.record_heartbeat("doe")
 
         beside = open_membership(agents[1].rpc_url)
         tag = [WorkerTag(TaskKind.JOB, "up", "b1", 4, 4, site="local", load=0.0)]
@@ -146,14 +146,14 @@ async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
             lambda: listener.registry.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S
         )
         assert listener.registry.list_available("job", datetime.now(UTC)) == []
-        listener.beat("doe")  # A heartbeat proves that the worker is alive, whatever gossip reports.
+        listener.record_heartbeat("doe")  # A heartbeat proves that the worker is alive, whatever gossip reports.
         assert listener.registry.list_lost() == set()
         assert listener.status("doe") == "failed"
 
         await asyncio.to_thread(agents[1].start)
         took["back"] = await listener.until(lambda: listener.status("doe") == "alive", within_s=BACK_WITHIN_S)
 
-        listener.beat("buck")
+        listener.record_heartbeat("buck")
         await asyncio.to_thread(agents[2].stop)
         took["left"] = await listener.until(lambda: listener.status("buck") == "left", within_s=UPDATE_TIMEOUT_S)
         assert listener.registry.list_lost() == set(), "who leaves as planned has not failed"
@@ -171,7 +171,7 @@ async def test_frozen_host_is_marked_failed_and_recovers_when_resumed(tmp_path: 
         stack.push_async_callback(asyncio.to_thread, second.stop)
         await asyncio.to_thread(second.start)
         await listener.until(lambda: listener.status("doe") == "alive", within_s=UPDATE_TIMEOUT_S)
-        listener.beat("doe")
+        listener.record_heartbeat("doe")
         second.pause()
         await listener.until(lambda: listener.registry.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S)
         second.unpause()

@@ -148,10 +148,10 @@ async def test_frozen_broker_is_detected_and_used_again_after_resuming(node, amq
         with pytest.raises(BrokerUnavailableError, match="timed out"):
             await broker.publish(make_message("b"))
 
-        async def noticed() -> bool:  # Each of the two connections detects the outage separately.
+        async def has_detected_outage() -> bool:  # Each of the two connections detects the outage separately.
             return not (broker._publish_connection.is_connected or broker._consume_connection.is_connected)
 
-        await wait_until(noticed)
+        await wait_until(has_detected_outage)
     finally:
         node.unpause()
     await wait_until(broker.is_ready)

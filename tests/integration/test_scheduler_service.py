@@ -274,11 +274,11 @@ async def test_large_run_is_planned_outside_scheduler_loop(
         monkeypatch.setattr(module, "LARGE_RUN_TASKS", 100)
     names = [f"t{n}" for n in range(4_500)]
 
-    async def comes_to(state: RunState) -> None:
+    async def wait_for_run_state(state: RunState) -> None:
         loaded = lambda: testbed.store.read(lambda tx: tx.runs.load([run]))  # noqa: E731
         await wait_until(loaded, lambda runs: runs[run].state == state, timeout_s=WITHIN_S)
 
-    async def want(what: CommandAction) -> None:
+    async def send_command(what: CommandAction) -> None:
         command = NewRunCommand(run, what, await testbed.store.now())
         await testbed.store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
 
@@ -286,12 +286,12 @@ async def test_large_run_is_planned_outside_scheduler_loop(
         await testbed.submit("large", names)
         run = RunId((await testbed.wait_until_accepted("large"))["large"])
         await testbed.complete_run("small")
-        await comes_to(RunState.RUNNING)
+        await wait_for_run_state(RunState.RUNNING)
         assert len(await testbed.store.read(lambda tx: tx.tasks.list_numbers(run))) == len(names)
-        await want("cancel")
-        await comes_to(RunState.CANCELLED)
-        await want("rerun")
-        await comes_to(RunState.RUNNING)
+        await send_command("cancel")
+        await wait_for_run_state(RunState.CANCELLED)
+        await send_command("rerun")
+        await wait_for_run_state(RunState.RUNNING)
         counts = partial(testbed.store.read, lambda tx: tx.tasks.count_by_state(run))
         await wait_until(counts, lambda found: found.keys() <= {"ready", "dispatched"}, timeout_s=WITHIN_S)
 

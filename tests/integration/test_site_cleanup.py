@@ -106,9 +106,9 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
     site.get_run_dir(run).mkdir(parents=True)
     monkeypatch.setattr("warrener.worker.host.site_cleaner._REPLY_TIMEOUT_S", 1.0)
     broker = MemoryBroker()
-    queries = await broker.subscribe([get_control_queue("stranger", "run-completions")], prefetch=1)
+    queries = await broker.subscribe([get_control_queue("attacker", "run-completions")], prefetch=1)
 
-    async def lie(signer: DispatchSigner, token: str = "") -> None:
+    async def send_forged_reply(signer: DispatchSigner, token: str = "") -> None:
         [delivery] = await queries.receive(1)
         await queries.ack([delivery])
         request = decode(delivery.kind, delivery.body, RunCompletionRequest)
@@ -131,8 +131,11 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
             )
         )
 
-    for lying in (lie(read_keys(others).signer), lie(read_keys(keys).signer, token="0ld")):
-        impostor = asyncio.create_task(lying)
+    for forging in (
+        send_forged_reply(read_keys(others).signer),
+        send_forged_reply(read_keys(keys).signer, token="0ld"),
+    ):
+        impostor = asyncio.create_task(forging)
         with pytest.raises(UnavailableError, match="no directories were removed"):
             await make_cleaner(site, MemoryBroker(broker.node), keys).clean()
         await impostor

@@ -125,7 +125,7 @@ async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
     monkeypatch.setattr("warrener_services.gossip.alerting.smtp._STEP_TIMEOUT_S", 1.0)
     got, ended = asyncio.Event(), asyncio.Event()
 
-    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"220 hello\r\n")
         with suppress(ConnectionError):
             while not got.is_set() and (line := await reader.readline()):
@@ -139,7 +139,7 @@ async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
             await writer.wait_closed()
         ended.set()
 
-    async with run_mail_server() as second, await asyncio.start_server(talk, "127.0.0.1", 0) as silent:
+    async with run_mail_server() as second, await asyncio.start_server(serve_connection, "127.0.0.1", 0) as silent:
         port = silent.sockets[0].getsockname()[1]
         verdict, outcome = await send_email(authority, f"plain://127.0.0.1:{port}", f"plain://127.0.0.1:{second.port}")
         await ended.wait()
@@ -153,7 +153,7 @@ async def test_email_counts_as_sent_if_quit_is_not_answered(
     monkeypatch.setattr("warrener_services.gossip.alerting.smtp._SEND_TIMEOUT_S", 1.0)
     ended = asyncio.Event()
 
-    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"220 hello\r\n")
         with suppress(ConnectionError):
             while line := await reader.readline():
@@ -168,7 +168,7 @@ async def test_email_counts_as_sent_if_quit_is_not_answered(
             await writer.wait_closed()
         ended.set()
 
-    async with await asyncio.start_server(talk, "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(serve_connection, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
         assert await send_email(authority, f"plain://127.0.0.1:{port}") == (
             "sent",

@@ -76,8 +76,8 @@ async def test_broker_connection_uses_tls_and_verifies_certificate(
 
 def _make_other_authority(directory: Path) -> CertificateAuthority:
     """Return a certificate authority that did not issue the servers' certificates."""
-    (directory / "stranger").mkdir()
-    return CertificateAuthority(directory / "stranger")
+    (directory / "other-authority").mkdir()
+    return CertificateAuthority(directory / "other-authority")
 
 
 @asynccontextmanager

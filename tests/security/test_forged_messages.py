@@ -340,7 +340,7 @@ def test_applying_quarantines_scales_linearly_with_workers() -> None:
     harness = SchedulerHarness()
     until = harness.now + timedelta(minutes=5)
 
-    def restrain(number: int) -> None:
+    def restrict_hosts(number: int) -> None:
         fleet = WorkerRegistry(max_workers=number)
         quarantine = HostQuarantine("h", 5, 1, until, "disk", harness.now)
         fleet.restrictions.quarantines = {f"h{index}": quarantine for index in range(number)}
@@ -349,7 +349,7 @@ def test_applying_quarantines_scales_linearly_with_workers() -> None:
         for _ in range(5):
             fleet.apply_restrictions(harness.now)
 
-    assert not is_superlinear(restrain, 1_000, 4_000)
+    assert not is_superlinear(restrict_hosts, 1_000, 4_000)
 
 
 # ── gossip ───────────────────────────────────────────────────────────────────────────────────────────────────

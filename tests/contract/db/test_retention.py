@@ -111,7 +111,7 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
         assert run_written.wait(20)
         return asyncio.run(drop())
 
-    def comes(tx: Transaction) -> None:
+    def add_run(tx: Transaction) -> None:
         tx.write(
             ChangeSet(runs=RunChanges(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new=[make_run_row("new")]))
         )
@@ -119,7 +119,7 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
         time.sleep(0.5)  # The other transaction tries to delete the definition in the meantime.
 
     dropping = asyncio.get_running_loop().run_in_executor(None, drops)
-    await store.transact(comes)
+    await store.transact(add_run)
     assert await dropping == 0
 
 

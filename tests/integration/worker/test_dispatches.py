@@ -111,10 +111,10 @@ def record_requeues(instance: WorkerHarness) -> list[int]:
     assert subscription is not None
     give_back = subscription.requeue
 
-    async def noted(deliveries: Iterable[Delivery]) -> None:
+    async def record_deliveries(deliveries: Iterable[Delivery]) -> None:
         some = list(deliveries)
         returns.append(len(some))
         await give_back(some)
 
-    subscription.requeue = noted  # type: ignore[method-assign]
+    subscription.requeue = record_deliveries  # type: ignore[method-assign]
     return returns

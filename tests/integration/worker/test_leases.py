@@ -95,12 +95,12 @@ async def test_lease_expires_while_host_is_suspended() -> None:
 async def test_attempt_that_succeeded_during_host_suspend_is_reported() -> None:
     scheduler, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
 
-    async def ends_unheard(_assignment: Assignment) -> str:
+    async def finish_despite_cancellation(_assignment: Assignment) -> str:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
         return "done"
 
-    executor.actions[0] = ends_unheard
+    executor.actions[0] = finish_despite_cancellation
     async with WorkerHarness(scheduler, executor, SITE, clock=clock):
         await dispatch_and_grant(scheduler)
         await executor.wait_until(lambda: bool(executor.started))

@@ -215,14 +215,14 @@ def test_every_message_kind_has_strategy() -> None:
 @pytest.mark.parametrize("kind", sorted(FIELDS))
 def test_message_round_trips_and_ignores_unknown_fields(kind: str) -> None:
     @given(bodies(kind), st.text("xyz", min_size=3, max_size=5))
-    def comes_back(body: MessageBody, unknown: str) -> None:
+    def check_round_trip(body: MessageBody, unknown: str) -> None:
         raw = encode(body)
         assert decode(kind, raw, type(body)) == body
         assert json.loads(raw)["kind"] == kind
         newer = {**json.loads(raw), unknown: {"more": 1}}
         assert decode(kind, json.dumps(newer).encode(), type(body)) == body
 
-    comes_back()
+    check_round_trip()
 
 
 @given(

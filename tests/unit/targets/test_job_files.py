@@ -61,12 +61,12 @@ class TestFiles:
         text = "word " * 5_000
         write_job_files(tmp_path, {"same": text})
 
-        def bring(_):
+        def write_file(_):
             write_job_files(tmp_path, {"same": text})
             return (tmp_path / "same").read_text() == text
 
         with ThreadPoolExecutor(16) as threads:
-            assert all(threads.map(bring, range(100)))
+            assert all(threads.map(write_file, range(100)))
         assert [path.name for path in tmp_path.iterdir()] == ["same"]
 
     def test_fifo_or_directory_at_destination_does_not_block(self, tmp_path):

@@ -81,7 +81,7 @@ def test_worker_stops_if_dispatch_intake_ends_unexpectedly() -> None:
 
 
 def test_task_that_swallows_cancellation_does_not_block_shutdown() -> None:
-    async def deaf_once() -> None:
+    async def swallow_first_cancellation() -> None:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
         await asyncio.Event().wait()
@@ -91,7 +91,7 @@ def test_task_that_swallows_cancellation_does_not_block_shutdown() -> None:
         await owner.listen()
         async with asyncio.timeout(60):
             async with WorkerHarness(owner, ScriptedExecutor(), SITE) as instance:
-                instance.service._instance.spawn(deaf_once())
+                instance.service._instance.spawn(swallow_first_cancellation())
                 await asyncio.sleep(0)
 
     run_in_virtual_time(main)

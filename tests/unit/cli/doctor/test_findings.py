@@ -159,17 +159,15 @@ def test_killed_discovery_agent_is_not_reported_as_failed_host() -> None:
 
 
 def test_gateway_finding_reports_workers_database_broker_and_version() -> None:
-    def judged(workers: int = 1, **more: object) -> Finding:
-        expected_status = GatewayHealthView(**{"store": True, "broker": True, "version": "1.0", **more})  # type: ignore[arg-type]
-        return get_worst_finding(
-            services.evaluate_gateway(expected_status, workers, where="unix:/g", own_version="1.0")
-        )
+    def get_finding(workers: int = 1, **more: object) -> Finding:
+        health = GatewayHealthView(**{"store": True, "broker": True, "version": "1.0", **more})  # type: ignore[arg-type]
+        return get_worst_finding(services.evaluate_gateway(health, workers, where="unix:/g", own_version="1.0"))
 
-    assert judged().status is CheckStatus.OK
-    assert "no worker" in judged(0).message
-    assert "cannot reach its database" in judged(store=False).message
-    assert "disk alarm" in judged(broker=False, broker_error="disk alarm").message
-    assert "version 2.0" in judged(version="2.0").message
+    assert get_finding().status is CheckStatus.OK
+    assert "no worker" in get_finding(0).message
+    assert "cannot reach its database" in get_finding(store=False).message
+    assert "disk alarm" in get_finding(broker=False, broker_error="disk alarm").message
+    assert "version 2.0" in get_finding(version="2.0").message
 
 
 def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -> None:

@@ -136,15 +136,15 @@ def test_every_admin_alert_has_destination_and_no_duplicates(routes: list, kind:
 
 def test_critical_alerts_skip_quiet_hours_and_least_restrictive_route_wins() -> None:
     quiet = AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": QUIET})
-    loud = AlertRoute(to=("ada@x.org",), kind=(AlertKind.BACKLOG,))
-    routes = AlertRouter((quiet, loud))
+    immediate = AlertRoute(to=("ada@x.org",), kind=(AlertKind.BACKLOG,))
+    routes = AlertRouter((quiet, immediate))
 
-    def loud(kind: str, moment: datetime) -> datetime:
+    def get_allowed_time(kind: str, moment: datetime) -> datetime:
         return routes.get_next_allowed_time(Alert(kind, "x", ""), "mail:ada@x.org", moment)
 
-    assert loud(AlertKind.TASK_FAILED, NIGHT) == NIGHT.replace(day=5, hour=7)
-    assert loud(AlertKind.MEMBER_FAILED, NIGHT) == NIGHT
-    assert loud(AlertKind.BACKLOG, NIGHT) == NIGHT
+    assert get_allowed_time(AlertKind.TASK_FAILED, NIGHT) == NIGHT.replace(day=5, hour=7)
+    assert get_allowed_time(AlertKind.MEMBER_FAILED, NIGHT) == NIGHT
+    assert get_allowed_time(AlertKind.BACKLOG, NIGHT) == NIGHT
     assert routes.get_next_allowed_time(Alert(AlertKind.TASK_FAILED, "x", ""), "mail:who@is.this", NIGHT) == NIGHT
 
 

@@ -84,7 +84,7 @@ def test_lost_task_with_on_lost_fail_is_not_retried(harness: SchedulerHarness, w
     assert (row.state, row.cause, row.message) == (TaskState.FAILED, "lost", "its worker job-a stopped responding")
 
 
-def start_job_and_let_it_be_held(harness: SchedulerHarness, worker: FakeWorker) -> tuple[str, object]:
+def start_held_job(harness: SchedulerHarness, worker: FakeWorker) -> tuple[str, object]:
     """Start a job with `on_lost: hold`, let its lease expire, and return its run and grant."""
     run, grant = harness.start_job(worker, on_lost="hold")
     harness.advance(seconds=36)
@@ -95,14 +95,14 @@ def start_job_and_let_it_be_held(harness: SchedulerHarness, worker: FakeWorker) 
 
 
 def test_held_task_waits_for_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run, grant = start_job_and_let_it_be_held(harness, worker)
+    run, grant = start_held_job(harness, worker)
     harness.advance(hours=10)
     harness.deliver(worker.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
 def test_held_task_gets_new_lease_when_its_worker_returns(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run, grant = start_job_and_let_it_be_held(harness, worker)
+    run, grant = start_held_job(harness, worker)
     harness.deliver(worker.heartbeat(grant))
     assert (harness.get_task(run).state, harness.get_task(run).message) == (TaskState.RUNNING, None)
     harness.advance(seconds=36)
@@ -110,7 +110,7 @@ def test_held_task_gets_new_lease_when_its_worker_returns(harness: SchedulerHarn
 
 
 def test_held_task_can_be_cancelled_without_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run, grant = start_job_and_let_it_be_held(harness, worker)
+    run, grant = start_held_job(harness, worker)
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     assert harness.get_task(run).state is TaskState.CANCELLING
     assert worker.stops[-1].ref == grant.ref
