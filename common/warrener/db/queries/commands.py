@@ -11,7 +11,7 @@ from sqlalchemy import ColumnElement, Connection, Integer, Select, Table, bindpa
 
 from warrener.core.ids import RunId
 from warrener.core.json_utils import parse_json_object
-from warrener.db.batch_parameters import build_text_parameter
+from warrener.db.queries.base import build_text_parameter
 from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.commands import TICKET_FIELD, AuditEntry, RunCommand
 from warrener.db.rows.runs import RunExclusion

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, Row, delete, func, select
 
 from warrener.broker.base import Message
 from warrener.core.ids import TaskRef
-from warrener.db.batch_parameters import build_text_parameter
+from warrener.db.queries.base import build_text_parameter
 from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.tables import dead_letters, inbox, logs, outbox, stale_reports
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS

@@ -37,7 +37,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition
+from warrener.db.queries.base import RowsParameter, build_in_texts_condition
 from warrener.db.queries.commands import is_not_excluded
 from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.commands import REOPENING_ACTIONS

@@ -10,7 +10,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindparam, delete, func, insert, select, text
 
-from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition
+from warrener.db.queries.base import RowsParameter, build_in_texts_condition
 from warrener.db.rows.limits import (
     LimitedTaskCount,
     LimitHolder,

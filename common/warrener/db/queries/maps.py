@@ -9,7 +9,7 @@ from sqlalchemy import Connection, Integer, Text, and_, exists, func, select
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import TaskState
-from warrener.db.batch_parameters import RowsParameter
+from warrener.db.queries.base import RowsParameter
 from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.tables import IS_OPEN, items, maps, tasks
 

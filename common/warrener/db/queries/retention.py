@@ -29,7 +29,7 @@ from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import RunId, RunKey, get_run_shard
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition
+from warrener.db.queries.base import RowsParameter, build_in_texts_condition
 from warrener.db.queries.commands import has_pending_command
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.schedules import build_schedule_name

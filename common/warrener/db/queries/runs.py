@@ -45,7 +45,7 @@ from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
 from warrener.core.sites import SiteLocation
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, WaitType
-from warrener.db.batch_parameters import RowsParameter, build_text_parameter
+from warrener.db.queries.base import RowsParameter, build_text_parameter
 from warrener.db.queries.commands import has_pending_command
 from warrener.db.queries.maps import IS_REPLACED
 from warrener.db.queries.shards import build_shard_condition, to_shard_tuple

@@ -37,7 +37,7 @@ from sqlalchemy import (
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.timezones import DAY, SECOND
-from warrener.db.batch_parameters import RowsParameter, build_text_parameter
+from warrener.db.queries.base import RowsParameter, build_text_parameter
 from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.schedules import (
     MANUAL_ORIGIN_PREFIX,

@@ -31,8 +31,8 @@ from sqlalchemy.dialects import postgresql, sqlite
 from warrener.core.ids import RunId, TaskRef, WorkerName
 from warrener.core.kinds import MAP_GROUP_SUFFIX
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState, WaitType
-from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition, build_text_parameter
 from warrener.db.queries import ready_queues
+from warrener.db.queries.base import RowsParameter, build_in_texts_condition, build_text_parameter
 from warrener.db.queries.maps import IS_REPLACED
 from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.runs import RunExclusion

@@ -12,7 +12,7 @@ import structlog
 from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select
 
 from warrener.core.kinds import TaskKind
-from warrener.db.batch_parameters import build_in_texts_condition
+from warrener.db.queries.base import build_in_texts_condition
 from warrener.db.rows.workers import WORKER_RETENTION, WorkerRow
 from warrener.db.tables import workers
 from warrener.messages.heartbeats import HostAttributes
