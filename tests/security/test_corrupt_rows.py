@@ -11,8 +11,8 @@ from warrener.core.errors import StoreUnavailableError
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
-from warrener.db.queries.diagnostics import parse_headers
 from warrener.db.rows.runs import RunFilter
+from warrener.db.tables import parse_headers
 from warrener.messages.submissions import CancelRunsMessage
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
 from operator import attrgetter
@@ -33,17 +33,19 @@ from warrener.broker.base import Message
 from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT, get_run_shard
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskChange
 from warrener.db.scheduling_keys import encode_scheduling_key
 from warrener.db.tables import (
+    Headers,
     Timestamp,
     alerts,
     attempts,
     audit_entries,
     backfills,
     dead_letters,
+    format_headers,
+    get_field_names,
     holds,
     inbox,
     inbox_items,
@@ -170,7 +172,7 @@ def _build_insert_edit(
 
 # Runs
 
-_RUN_COLUMNS = tuple(field.name for field in fields(RunRow) if field.init)
+_RUN_COLUMNS = get_field_names(RunRow)
 _RUN_RULE_COLUMNS = (
     "final_task_count",
     "on_failure",
@@ -394,14 +396,7 @@ def _build_outbox_values(entry: tuple[int, Message]) -> tuple[Any, ...]:
     shard, message = entry
     return (
         message.message_id, shard, message.exchange, message.routing_key, message.kind, message.body, message.priority,
-        message.mandatory, message.correlation_id, json.dumps(dict(message.headers)),
-    )  # fmt: skip
-
-
-def _build_dead_letter_values(row: DeadLetterRow) -> tuple[Any, ...]:
-    return (
-        row.message_id, row.reason, row.exchange, row.routing_key, row.kind, row.body, json.dumps(dict(row.headers)),
-        row.at, row.project,
+        message.mandatory, message.correlation_id, message.headers,
     )  # fmt: skip
 
 
@@ -409,7 +404,7 @@ _MESSAGE_EDITS = (
     _build_insert_edit("messages.outgoing", outbox, _build_outbox_values),
     _TableEdit("messages.sent_ids", "delete", outbox, ("message_id",), lambda key: (key,)),
     _build_insert_edit("messages.handled", inbox, tuple),
-    _build_insert_edit("messages.dead_letters", dead_letters, _build_dead_letter_values, ignore_conflicts=True),
+    _build_insert_edit("messages.dead_letters", dead_letters, ignore_conflicts=True),
 )
 
 # Commands
@@ -467,7 +462,7 @@ _EVENT_EDITS = (
 
 # Alerts
 
-_ALERT_FIELDS = tuple(field.name for field in fields(Alert))
+_ALERT_FIELDS = get_field_names(Alert)
 _ALERT_COLUMNS = ("incident", *_ALERT_FIELDS, "at")
 _get_alert_values = attrgetter("incident", *_ALERT_FIELDS)
 
@@ -510,6 +505,8 @@ def _find_converters(table: Table, columns: tuple[str, ...]) -> list[tuple[int, 
             converters.append((index, to_microseconds))
         elif table.c[name] is tasks.c.scheduling_key:
             converters.append((index, encode_scheduling_key))
+        elif isinstance(table.c[name].type, Headers):
+            converters.append((index, format_headers))
     return converters
 
 
@@ -566,7 +563,7 @@ def _get_encoders(edit: _TableEdit) -> tuple[Callable[[Sequence[Any]], Any], ...
 def _get_encoder(kind: TypeEngine[Any]) -> Callable[[Sequence[Any]], Any]:
     if isinstance(kind, LargeBinary):
         return list  # Binary values are rare, and would double in size as text.
-    return format_text_array if isinstance(kind, Text) else format_number_array
+    return format_text_array if isinstance(kind, Text | Headers) else format_number_array
 
 
 def _format_array_parameter(number: int, kind: TypeEngine[Any]) -> str:

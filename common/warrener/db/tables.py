@@ -1,7 +1,8 @@
 """The database schema, as used by the queries.
 
-A new database is created from these definitions. After the first release, each change here also needs a migration in
-`migrations/versions/`, which brings existing databases up to date.
+Most tables take their columns from the fields of a row class in `warrener.db.rows`, which documents them. A new
+database is created from these definitions. After the first release, each change here or in such a row class also needs
+a migration in `migrations/versions/`, which brings existing databases up to date.
 
 JSON is stored as text, because no query parses it and both databases then preserve it byte for byte. Timestamps are
 stored as microseconds since 1970, so that both databases sort and index them in the same way. IDs contain only digits
@@ -9,42 +10,85 @@ and lowercase letters, which sort in the same order under every collation.
 """
 
 from __future__ import annotations
-
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC
+from datetime import datetime
+from datetime import timedelta
 from functools import lru_cache
-from typing import Any, get_args, get_type_hints
-
+from typing import Any
+from typing import get_args
+from typing import get_type_hints
 import structlog
-from sqlalchemy import (
-    BigInteger,
-    Boolean,
-    Column,
-    ColumnElement,
-    Dialect,
-    Double,
-    Index,
-    Integer,
-    LargeBinary,
-    MetaData,
-    PrimaryKeyConstraint,
-    SmallInteger,
-    Table,
-    Text,
-    TextClause,
-    TypeDecorator,
-    UniqueConstraint,
-    func,
-    literal_column,
-    text,
-)
-
+from sqlalchemy import BigInteger
+from sqlalchemy import Boolean
+from sqlalchemy import Column
+from sqlalchemy import ColumnElement
+from sqlalchemy import Dialect
+from sqlalchemy import Double
+from sqlalchemy import Index
+from sqlalchemy import Integer
+from sqlalchemy import LargeBinary
+from sqlalchemy import MetaData
+from sqlalchemy import PrimaryKeyConstraint
+from sqlalchemy import SmallInteger
+from sqlalchemy import Table
+from sqlalchemy import Text
+from sqlalchemy import TextClause
+from sqlalchemy import TypeDecorator
+from sqlalchemy import UniqueConstraint
+from sqlalchemy import func
+from sqlalchemy import literal_column
+from sqlalchemy import text
 from warrener.core.errors import StoreRejectedError
-from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
-from warrener.core.ids import DEFAULT_PROJECT, RANDOM_PREFIX_LENGTH, RunId
+from warrener.core.field_types import MAX_DATETIME
+from warrener.core.field_types import MIN_DATETIME
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.ids import RANDOM_PREFIX_LENGTH
 from warrener.db.rows import events
 from warrener.scheduling.circuits import Circuit
-from warrener.scheduling.ordering import NEVER, TaskSortKey
+from warrener.scheduling.ordering import NEVER
+from warrener.scheduling.ordering import TaskSortKey
+import json
+from collections.abc import Collection
+from collections.abc import Iterator
+from collections.abc import Mapping
+from collections.abc import Sequence
+from functools import cache
+from inspect import signature
+from types import NoneType
+from sqlalchemy.schema import SchemaItem
+from warrener.db.rows.alerts import EmailAddressRow
+from warrener.db.rows.alerts import NotificationRow
+from warrener.db.rows.commands import AuditEntry
+from warrener.db.rows.configuration import ConfigFileRow
+from warrener.db.rows.configuration import SettingRow
+from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.db.rows.diagnostics import LogChunkRow
+from warrener.db.rows.diagnostics import StaleReportRow
+from warrener.db.rows.host_restrictions import WorkerCrashRow
+from warrener.db.rows.limits import LimitHoldRow
+from warrener.db.rows.limits import RetainedLimitRow
+from warrener.db.rows.limits import ShareUsageRow
+from warrener.db.rows.limits import TokenBucketRow
+from warrener.db.rows.maps import MapItemsRow
+from warrener.db.rows.maps import MapRow
+from warrener.db.rows.runs import AnnotationRow
+from warrener.db.rows.runs import DefinitionRow
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.schedules import BackfillRow
+from warrener.db.rows.schedules import DeploymentRow
+from warrener.db.rows.schedules import OccurrenceRow
+from warrener.db.rows.schedules import ScheduleRow
+from warrener.db.rows.shards import SchedulerRow
+from warrener.db.rows.shards import ShardRow
+from warrener.db.rows.suspensions import SuspensionRow
+from warrener.db.rows.tasks import AttemptRow
+from warrener.db.rows.tasks import RunTimeRow
+from warrener.db.rows.tasks import UsageRow
+from warrener.db.rows.workers import WorkerRow
+from warrener.scheduling.alerts import Alert
+from warrener.scheduling.fleet.quarantine import HostQuarantine
+from warrener.scheduling.limits import LimitAllocation
 
 log = structlog.get_logger(__name__)
 
@@ -111,6 +155,31 @@ class DeadlineTimestamp(Timestamp):
     latest = NEVER
 
 
+def format_headers(headers: Mapping[str, str]) -> str:
+    """Return the stored form of a message's headers."""
+    return json.dumps(dict(headers))
+
+
+def parse_headers(text: str) -> dict[str, str]:
+    """Parse a stored message's headers. Corrupt headers count as empty, so that other messages can still be read."""
+    try:
+        found = json.loads(text)
+    except (ValueError, RecursionError):  # Deeply nested lists raise RecursionError.
+        found = None
+    return {str(name): str(value) for name, value in found.items()} if isinstance(found, dict) else {}
+
+
+class Headers(TypeDecorator[Mapping[str, str]]):
+    """A column type that reads the headers of a message. Only the change writer writes them, with `format_headers`."""
+
+    impl = Text
+    cache_ok = True
+
+    def process_result_value(self, value: Any, dialect: Dialect) -> Mapping[str, str]:
+        del dialect
+        return parse_headers(value)
+
+
 metadata = MetaData()
 
 IS_READY = text("state = 'ready'")
@@ -162,6 +231,61 @@ def build_creation_key(run: ColumnElement[Any]) -> ColumnElement[str]:
 
 Serial = BigInteger().with_variant(Integer, "sqlite")
 
+_TYPES_BY_NAME = {"shard": SmallInteger, "deadline_at": DeadlineTimestamp, "headers": Headers}
+_TYPES_BY_HINT = {float: Double, bool: Boolean, datetime: Timestamp, bytes: LargeBinary}
+
+
+@cache
+def get_field_names(row: type) -> tuple[str, ...]:
+    """Return the names of the fields that the constructor of a row class takes, in order."""
+    return tuple(signature(row).parameters)
+
+
+def _build_id_column() -> Column[int]:
+    """Create the column for an ID that the database assigns."""
+    return Column("id", Serial, primary_key=True, autoincrement=True)
+
+
+def _build_columns(
+    row: type, *, exclude: Collection[str] = (), int_type: type[Integer] = Integer, **types: Any
+) -> Iterator[Column[Any]]:
+    """Yield a column for each field of a row class. It is nullable if the field may be `None`.
+
+    Args:
+        row: A dataclass or a named tuple. A field that is not a number, a boolean, a time or bytes is stored as text.
+        exclude: The fields that have no column.
+        int_type: The column type for integers.
+        **types: The column types for individual fields.
+    """
+    hints = get_type_hints(row)
+    for name in get_field_names(row):
+        if name in exclude:
+            continue
+        is_optional = NoneType in get_args(hints[name])
+        hint = get_args(hints[name])[0] if is_optional else hints[name]
+        if name == "id" and hint is int:
+            yield _build_id_column()
+        elif name == "project":
+            yield _build_project_column()
+        else:
+            default_type = int_type if hint is int else _TYPES_BY_HINT.get(hint, Text)
+            column_type = (_TYPES_BY_NAME | types).get(name, default_type)
+            yield Column(name, column_type, nullable=is_optional, autoincrement=False)
+
+
+def _build_table(name: str, row: type, key: Sequence[str], *items: SchemaItem, **options: Any) -> Table:
+    """Create a table whose first columns are the fields of a row class, in the same order.
+
+    Args:
+        name: The name of the table.
+        row: The row class.
+        key: The columns of the primary key.
+        *items: Further columns, constraints and indexes.
+        **options: Options for `_build_columns`.
+    """
+    return Table(name, metadata, *_build_columns(row, **options), *items, PrimaryKeyConstraint(*key), info={"row": row})
+
+
 installation = Table(
     "installation",
     metadata,
@@ -178,60 +302,16 @@ restore_points = Table(
     Column("at", Timestamp, nullable=False),
 )
 
-shards = Table(
-    "shards",
-    metadata,
-    Column("shard", SmallInteger, primary_key=True, autoincrement=False),
-    Column("leader", Text),  # The name of the leading scheduler, or NULL if there is none.
-    Column("epoch", BigInteger, nullable=False),
-    Column("heartbeat", BigInteger, nullable=False),  # Increases while the leader is alive.
-    Column("at", Timestamp),  # The time on the leader's clock at its last renewal.
-)
+shards = _build_table("shards", ShardRow, ["shard"], int_type=BigInteger)
 
-schedulers = Table(
-    "schedulers",
-    metadata,
-    Column("name", Text, primary_key=True),
-    Column("instance_id", Text, nullable=False),  # The instance ID. A restarted scheduler keeps its name.
-    Column("heartbeat", BigInteger, nullable=False),  # Increases while the scheduler is alive.
-)
+schedulers = _build_table("schedulers", SchedulerRow, ["name"], int_type=BigInteger)
 
-workers = Table(  # `warrener.db.rows.workers` explains the columns.
-    "workers",
-    metadata,
-    Column("name", Text, primary_key=True),
-    Column("instance_id", Text, nullable=False),
-    Column("kind", Text, nullable=False),
-    Column("apps", Text, nullable=False),  # A JSON array.
-    Column("site", Text, nullable=False),
-    Column("host", Text, nullable=False),
-    Column("member", Text),
-    Column("state", Text, nullable=False),
-    Column("slots", Integer, nullable=False),
-    Column("free", Integer, nullable=False),
-    Column("withheld", Integer, nullable=False),
-    Column("slot_limit", Integer),
-    Column("attempts", Integer, nullable=False),
-    Column("load", Double, nullable=False),
-    Column("speed", Double, nullable=False),
-    Column("disk_free_mib", BigInteger),
-    Column("detached_jobs", Boolean, nullable=False),
-    Column("attributes", Text),  # `HostAttributes`, as JSON.
-    Column("dedicated", Text, nullable=False),  # A JSON array.
-    Column("standby_hosts", Text, nullable=False),  # A JSON array.
-    Column("cached", Text, nullable=False),  # A JSON object.
-    Column("last_heartbeat_at", Timestamp, nullable=False),
-)
+workers = _build_table("workers", WorkerRow, ["name"], disk_free_mib=BigInteger)
 
-workflows = Table(
+workflows = _build_table(
     "workflows",
-    metadata,
-    Column("digest", Text, primary_key=True),
-    Column("name", Text, nullable=False),
-    Column("version", Text, nullable=False),
-    Column("definition", Text, nullable=False),
-    Column("created_at", Timestamp, nullable=False),
-    Column("package", Text),  # The digest of the workflow's code package.
+    DefinitionRow,
+    ["digest"],
     _build_partial_index("workflows_package", text("package IS NOT NULL"), "package"),
 )
 
@@ -253,60 +333,11 @@ package_chunks = Table(
     Column("content", LargeBinary, nullable=False),
 )
 
-runs = Table(
+runs = _build_table(
     "runs",
-    metadata,
-    Column("id", Text, primary_key=True),
-    Column("shard", SmallInteger, nullable=False),
-    Column("owner", Text, nullable=False),
-    Column("key", Text, nullable=False),
-    Column("workflow", Text, nullable=False),
-    Column("digest", Text, nullable=False),
-    Column("params", Text, nullable=False),
-    Column("priority", SmallInteger),
-    Column("logical_time", Timestamp),
-    Column("state", Text, nullable=False),
-    Column("tasks", Integer, nullable=False),
-    Column("unfinished", Integer, nullable=False),
-    Column("failed", Integer, nullable=False),
-    Column("cancelled", Integer, nullable=False),
-    Column("site", Text),
-    Column("site_directory", Text),
-    Column("accepted_at", Timestamp, nullable=False),
-    Column("finished_at", Timestamp),
+    RunRow,
+    ["id"],
     Column("restored_at", Timestamp),  # When the run was restored from the archive. Retention counts from then.
-    _build_project_column(),
-    Column("paused_at", Timestamp),
-    Column("final_task_count", Integer),  # The number of `finally` tasks, which start after all others have ended.
-    Column("on_failure", Text),  # `stop` or `fail_fast`. NULL means that the other tasks continue.
-    Column("halted", Boolean),  # True once a failure or an abort has halted the run, until it is rerun.
-    Column("outcome", Text),  # `succeeded` or `failed`, if a task sets the run's result.
-    # The maximum number of concurrent tasks per group, as JSON. The key "" applies to all tasks.
-    Column("groups", Text),
-    Column("parent", Text),  # The parent run, if this is a child run.
-    Column("parent_n", Integer),
-    Column("task_class", Text),  # The class of all tasks, if the submission chose one.
-    Column("concurrency", Text),  # The concurrency key, qualified by the project.
-    Column("max_runs", Integer),  # The maximum number of concurrent runs with that key.
-    Column("when_full", Text),
-    Column("notify", Text),  # The space-separated events about which the owner is notified.
-    Column("blocked", Boolean),  # Whether the run waits for its start time or admission. NULL if undecided.
-    Column("origin", Text),  # An empty string for a schedule, a backfill ID, or a trigger name.
-    Column("deadline_base_at", Timestamp),  # When deadlines start to count. NULL means when the tasks were created.
-    Column("not_before", Timestamp),
-    Column("expires_at", Timestamp),
-    # If true, an operator's next cancellation also stops `finally` and `cleanup` tasks.
-    Column("cancelled_by_operator", Boolean),
-    Column("stale_outputs", Text),  # The ranges of tasks whose output files a rerun has made stale, as JSON.
-    Column("origin_max", Integer),  # The maximum number of active runs of the run's backfill or trigger.
-    Column("origin_workflow", Text),  # The top-level run's workflow, if a child run inherited its origin.
-    Column("waits_for", Text),  # The next admission check: `quota` or `origin`.
-    Column("queue_priority", SmallInteger),
-    Column("previous_state", Text),  # The previous final state, while the run waits to restart.
-    Column("previous_finished_at", Timestamp),
-    Column("rerun_pending", Boolean),  # True while tasks are being stopped for a rerun.
-    # The class that provides default retries instead of `task_class`. If empty, each task's own class does.
-    Column("retry_class", Text),
     _build_partial_index("runs_inheriting", INHERITS_ORIGIN, "id"),
     _build_partial_index("runs_queued", IS_QUEUED, text(format_creation_key("id"))),
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
@@ -322,6 +353,8 @@ runs = Table(
     _build_partial_index("runs_finished", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
     _build_partial_index("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
     _build_partial_index("runs_with_site", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
+    priority=SmallInteger,
+    queue_priority=SmallInteger,
 )
 
 TASK_SORT_COLUMNS = tuple(
@@ -393,13 +426,10 @@ tasks = Table(
 
 IS_TAG = text("n > 0")
 
-run_annotations = Table(
+run_annotations = _build_table(
     "run_annotations",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),  # 0 for the run's note, and 1 or more for its tags.
-    Column("text", Text, nullable=False),
-    PrimaryKeyConstraint("run", "n"),
+    AnnotationRow,
+    ["run", "n"],
     _build_partial_index("run_annotations_tag", IS_TAG, "text", text(format_creation_key("run"))),
 )
 
@@ -413,108 +443,24 @@ needs = Table(
     PrimaryKeyConstraint("run", "upstream", "n"),
 )
 
-maps = Table(
-    "maps",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("shard", SmallInteger, nullable=False),
-    Column("first", Integer, nullable=False),  # The task number of the first item.
-    Column("size", Integer, nullable=False),
-    Column("created", Integer, nullable=False),  # The number of items whose task has been created.
-    Column("ended", Integer, nullable=False),
-    Column("failed", Integer, nullable=False),
-    Column("is_open", Boolean, nullable=False),
-    PrimaryKeyConstraint("run", "n"),
-    _build_partial_index("maps_open", IS_OPEN, "shard"),
+maps = _build_table("maps", MapRow, ["run", "n"], _build_partial_index("maps_open", IS_OPEN, "shard"))
+
+items = _build_table("items", MapItemsRow, ["run", "n", "first"])
+
+attempts = _build_table("attempts", AttemptRow, ["run", "n", "attempt"])
+
+usage = _build_table("usage", UsageRow, ["run", "n", "attempt"])
+
+configuration = _build_table(
+    "configuration", SettingRow, ["name"], UniqueConstraint("version", name="configuration_version")
 )
 
-items = Table(
-    "items",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("first", Integer, nullable=False),  # The index of the chunk's first item in the whole list.
-    Column("items", Text, nullable=False),
-    PrimaryKeyConstraint("run", "n", "first"),
-)
+targets = _build_table("targets", ConfigFileRow, ["version"])
+scheduling = _build_table("scheduling", ConfigFileRow, ["version"])
 
-attempts = Table(
-    "attempts",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("attempt", Integer, nullable=False),
-    Column("transition", Text, nullable=False),  # The transition that ended the attempt.
-    Column("worker", Text),
-    Column("dispatched_at", Timestamp),
-    Column("started_at", Timestamp),
-    Column("ended_at", Timestamp, nullable=False),
-    Column("cause", Text),
-    Column("message", Text),
-    Column("exit_code", Integer),
-    PrimaryKeyConstraint("run", "n", "attempt"),
-)
+run_times = _build_table("run_times", RunTimeRow, ["workflow", "task"], Index("run_times_at", "at"))
 
-usage = Table(
-    "usage",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("attempt", Integer, nullable=False),
-    Column("usage", Text),  # The used and the requested resources, as JSON.
-    Column("progress", Text),  # The last reported progress, as JSON.
-    PrimaryKeyConstraint("run", "n", "attempt"),
-)
-
-configuration = Table(
-    "configuration",
-    metadata,
-    Column("name", Text, primary_key=True),
-    Column("value", Text),  # NULL means that the setting was unset.
-    Column("version", Integer, nullable=False),  # The configuration's version when this row last changed.
-    Column("at", Timestamp, nullable=False),
-    UniqueConstraint("version", name="configuration_version"),
-)
-
-
-def _build_config_file_table(name: str) -> Table:
-    """Create the table for the versions of a configuration file that administrators apply."""
-    return Table(
-        name,
-        metadata,
-        Column("version", Integer, primary_key=True, autoincrement=False),
-        Column("text", Text, nullable=False),  # The whole file, as JSON.
-        Column("by", Text, nullable=False),
-        Column("at", Timestamp, nullable=False),
-    )
-
-
-targets, scheduling = _build_config_file_table("targets"), _build_config_file_table("scheduling")
-
-run_times = Table(
-    "run_times",
-    metadata,
-    Column("workflow", Text, nullable=False),  # The workflow's name, so that all versions share their statistics.
-    Column("task", Text, nullable=False),
-    Column("mean_s", Double, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("workflow", "task"),
-    Index("run_times_at", "at"),
-)
-
-suspensions = Table(
-    "suspensions",
-    metadata,
-    Column("scope", Text, nullable=False),  # A `SuspensionScope`.
-    Column("name", Text, nullable=False),
-    Column("begins_at", Timestamp),
-    Column("ends_at", Timestamp),
-    Column("by", Text, nullable=False),
-    Column("reason", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("scope", "name"),
-)
+suspensions = _build_table("suspensions", SuspensionRow, ["scope", "name"])
 
 limits = Table(
     "limits",
@@ -529,86 +475,29 @@ limits = Table(
     Column("at", Timestamp, nullable=False),
 )
 
-buckets = Table(
-    "buckets",
-    metadata,
-    Column("name", Text, primary_key=True),  # The name of a rate limit. A bucket without a row is full.
-    Column("tokens", Double, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    Column("full_at", Timestamp, nullable=False),
-)
+buckets = _build_table("buckets", TokenBucketRow, ["name"])
 
-retained_limits = Table(
-    "retained_limits",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("name", Text, nullable=False),
-    Column("units", Integer, nullable=False),
-    Column("shard", SmallInteger, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("run", "n", "name"),
-)
+retained_limits = _build_table("retained_limits", RetainedLimitRow, ["run", "n", "name"])
 
-holds = Table(
-    "holds",
-    metadata,
-    Column("id", Text, primary_key=True),
-    Column("name", Text, nullable=False),  # The name of the limit.
-    Column("units", Integer, nullable=False),
-    Column("by", Text, nullable=False),
-    Column("reason", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    Column("until", Timestamp, nullable=False),
-)
+holds = _build_table("holds", LimitHoldRow, ["id"])
 
-share_usage = Table(
-    "share_usage",
-    metadata,
-    Column("task_queue", Text, nullable=False),
-    Column("key", Text, nullable=False),  # An owner or a project.
-    Column("scheduler", Text, nullable=False),  # Each scheduler has its own rows, so ticks never block each other.
-    Column("slot_s", Double, nullable=False),  # Slot-seconds, decayed to the time `at`.
-    Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("task_queue", "key", "scheduler"),
-)
+share_usage = _build_table("share_usage", ShareUsageRow, ["task_queue", "key", "scheduler"])
 
 limit_allocations = Table(
     "limit_allocations",
     metadata,
     Column("name", Text, nullable=False),  # The name of the limit.
     Column("scheduler", Text, nullable=False),
-    Column("size", Integer, nullable=False),  # The units of the limit that this scheduler's attempts may use.
-    Column("used", Integer, nullable=False),  # The units that were in use when the row was written.
-    Column("wanted", Integer, nullable=False),  # The additional units that the waiting tasks need.
-    Column("max_units", Integer, nullable=False),  # The most units that a single waiting task needs.
-    Column("starved_rounds", Integer, nullable=False),  # Consecutive rounds without room for that task.
+    *_build_columns(LimitAllocation),
     PrimaryKeyConstraint("name", "scheduler"),
 )
 
-quarantines = Table(
-    "quarantines",
-    metadata,
-    Column("host", Text, nullable=False),
-    Column("failure_count", Integer, nullable=False),
-    Column("quarantine_count", Integer, nullable=False),
-    Column("until", Timestamp),
-    Column("reason", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("host"),
-)
+quarantines = _build_table("quarantines", HostQuarantine, ["host"])
 
-worker_crashes = Table(
+worker_crashes = _build_table(
     "worker_crashes",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("attempt", Integer, nullable=False),  # The attempt that the worker held when it died.
-    Column("shard", SmallInteger, nullable=False),
-    Column("worker", Text, nullable=False),
-    Column("instance_id", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("run", "n", "attempt"),
+    WorkerCrashRow,
+    ["run", "n", "attempt"],
     Index("worker_crashes_instance_id", "instance_id"),
     Index("worker_crashes_shard", "shard"),
 )
@@ -625,7 +514,7 @@ outbox = Table(
     Column("priority", SmallInteger, nullable=False),
     Column("mandatory", Boolean, nullable=False),
     Column("correlation_id", Text),
-    Column("headers", Text, nullable=False),
+    Column("headers", Headers, nullable=False),
 )
 
 inbox = Table(
@@ -639,7 +528,7 @@ inbox = Table(
 run_commands = Table(
     "run_commands",
     metadata,
-    Column("id", Serial, primary_key=True, autoincrement=True),
+    _build_id_column(),
     Column("shard", SmallInteger, nullable=False),
     Column("run", Text, nullable=False),
     Column("action", Text, nullable=False),  # The action, such as cancel, retry, rerun, skip, pause or resume.
@@ -653,79 +542,25 @@ run_commands = Table(
     Index("run_commands_run", "run", "id"),
 )
 
-audit_entries = Table(
-    "audit_entries",
-    metadata,
-    Column("id", Serial, primary_key=True, autoincrement=True),
-    Column("run", Text, nullable=False),
-    Column("action", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    Column("actor", Text),
-    Column("reason", Text),
-    Column("detail", Text),
-    Column("problem", Text),  # The reason why the command had no effect.
-    Index("audit_entries_run", "run"),
+audit_entries = _build_table("audit_entries", AuditEntry, ["id"], _build_id_column(), Index("audit_entries_run", "run"))
+
+logs = _build_table("logs", LogChunkRow, ["run", "n", "attempt", "stream", "start"])
+
+stale_reports = _build_table(
+    "stale_reports", StaleReportRow, ["id"], _build_id_column(), Index("stale_reports_run", "run", "n")
 )
 
-logs = Table(
-    "logs",
-    metadata,
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("attempt", Integer, nullable=False),
-    Column("stream", Text, nullable=False),
-    Column("start", Integer, nullable=False),  # The offset in characters from the start of the stream.
-    Column("text", Text, nullable=False),
-    Column("at", Integer),  # Like `start`, but in both streams combined.
-    PrimaryKeyConstraint("run", "n", "attempt", "stream", "start"),
-)
-
-stale_reports = Table(
-    "stale_reports",
-    metadata,
-    Column("id", Serial, primary_key=True, autoincrement=True),
-    Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),
-    Column("attempt", Integer, nullable=False),
-    Column("worker", Text, nullable=False),
-    Column("reason", Text, nullable=False),
-    Column("report", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    Index("stale_reports_run", "run", "n"),
-)
-
-dead_letters = Table(
-    "dead_letters",
-    metadata,
-    Column("id", Serial, primary_key=True, autoincrement=True),
-    Column("message_id", Text, nullable=False),
-    Column("reason", Text, nullable=False),
-    Column("exchange", Text, nullable=False),
-    Column("routing_key", Text, nullable=False),
-    Column("kind", Text, nullable=False),
-    Column("body", LargeBinary, nullable=False),
-    Column("headers", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    _build_project_column(),
-    UniqueConstraint("message_id", name="dead_letters_message"),
+dead_letters = _build_table(
+    "dead_letters", DeadLetterRow, ["id"], UniqueConstraint("message_id", name="dead_letters_message")
 )
 
 alerts = Table(
     "alerts",
     metadata,
-    Column("id", Serial, primary_key=True, autoincrement=True),
+    _build_id_column(),
     Column("message_id", Text),  # The ID of the `alert/1` message, or NULL if the alert was written directly.
     Column("incident", Text, nullable=False),
-    Column("kind", Text, nullable=False),
-    Column("subject", Text, nullable=False),
-    Column("severity", Text, nullable=False),
-    Column("site", Text, nullable=False),
-    Column("owner", Text, nullable=False),
-    Column("text", Text, nullable=False),
-    Column("cause", Text, nullable=False),
-    Column("suggested_command", Text, nullable=False),
-    Column("excerpt", Text, nullable=False),
-    Column("resolved", Boolean, nullable=False),  # Whether this row resolves an earlier alert.
+    *_build_columns(Alert),
     Column("at", Timestamp, nullable=False),
     # The alert processor, which runs in every gossip service, writes the following columns.
     Column("processed_at", Timestamp),  # When the alert was added to notifications or found to be a duplicate.
@@ -736,104 +571,45 @@ alerts = Table(
     Column("acked_at", Timestamp),
     Column("acked_by", Text),
     Column("note", Text),
-    _build_project_column(),
     UniqueConstraint("message_id", name="alerts_message"),
     _build_partial_index("alerts_unprocessed", text("processed_at IS NULL"), "id"),
     Index("alerts_incident", "incident", "id"),
 )
 
-notifications = Table(
+notifications = _build_table(
     "notifications",
-    metadata,
-    Column("id", Serial, primary_key=True, autoincrement=True),
-    Column("token", Text, nullable=False),  # A permanent identifier, used as the Message-ID.
-    Column("destination", Text, nullable=False),  # Either `mail:ADDRESS` or `webhook:NAME`.
-    Column("group", Text, nullable=False),  # Alerts with the same group and destination share notifications.
-    Column("content", Text, nullable=False),  # The included alerts and their counts.
-    Column("opened_at", Timestamp, nullable=False),
-    Column(
-        "due_at", Timestamp, nullable=False
-    ),  # For `window_s` from this time, later alerts are collected for the next notification.
-    Column("window_s", Double, nullable=False),
-    Column("next_try_at", Timestamp, nullable=False),  # The time of the next delivery attempt.
-    Column("tries", Integer, nullable=False),
-    Column("sealed", Boolean, nullable=False),  # If true, it may have been sent, so no alerts can be added.
-    Column("claimed_by", Text),  # The alert processor that is currently sending the notification.
-    Column("ended_at", Timestamp),
-    Column("outcome", Text),  # The result of the delivery, or the reason for its delay.
+    NotificationRow,
+    ["id"],
     UniqueConstraint("token", name="notifications_token"),
     _build_partial_index("notifications_waiting", text("ended_at IS NULL"), "next_try_at"),
     Index("notifications_group", "destination", "group", "id"),
 )
 
-email_addresses = Table(
-    "email_addresses",
-    metadata,
-    Column("owner", Text, primary_key=True),
-    Column("address", Text),
-    Column("pending_address", Text),
-    Column("code_digest", Text),
-    Column("set_at", Timestamp, nullable=False),
-)
+email_addresses = _build_table("email_addresses", EmailAddressRow, ["owner"])
 
-deployed = Table(
-    "deployed",
-    metadata,
-    Column("schedule", Text, nullable=False),  # Has the form `project/workflow`.
-    Column("version", Integer, nullable=False),
-    Column("digest", Text),  # NULL means that the workflow was removed.
-    Column("rule", Text),  # The schedule and its calendars, as JSON.
-    Column("since", Timestamp, nullable=False),
-    Column("owner", Text, nullable=False),
-    Column("by", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("schedule", "version"),
-    Index("deployed_digest", "digest"),
-)
+deployed = _build_table("deployed", DeploymentRow, ["schedule", "version"], Index("deployed_digest", "digest"))
 
-schedules = Table(
+schedules = _build_table(
     "schedules",
-    metadata,
-    Column("name", Text, primary_key=True),
-    Column("shard", SmallInteger, nullable=False),
+    ScheduleRow,
+    ["name"],
     Column("version", Integer, nullable=False),
-    Column("paused_at", Timestamp),
-    Column("pause_reason", Text, nullable=False),
-    # The scheduler writes the following columns.
-    Column("cursor", Timestamp, nullable=False),
-    Column("next_at", Timestamp),
-    Column("due_at", Timestamp),
-    Column("waiting", Integer, nullable=False),
-    Column("backfilled_until", Timestamp),
-    Column("is_lagging", Boolean, nullable=False),
     _build_partial_index("schedules_due", text("due_at IS NOT NULL"), "due_at"),
+    exclude={"deployed"},
 )
 
 schedule_refreshes = Table(
     "schedule_refreshes",
     metadata,
-    Column("id", Serial, primary_key=True, autoincrement=True),
+    _build_id_column(),
     Column("shard", SmallInteger, nullable=False),
     Column("schedule", Text, nullable=False),
 )
 
-occurrences = Table(
+occurrences = _build_table(
     "occurrences",
-    metadata,
-    Column("schedule", Text, nullable=False),
-    Column("logical_time", Timestamp, nullable=False),
-    Column("origin", Text, nullable=False),
-    Column("offset_s", Integer, nullable=False),
-    Column("tz", Text, nullable=False),
-    Column("version", Integer, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    Column("state", Text, nullable=False),
-    Column("reason", Text),
-    Column("detail", Text),
-    Column("run", Text),
-    Column("run_state", Text),
-    Column("run_finished_at", Timestamp),
-    PrimaryKeyConstraint("schedule", "logical_time", "origin"),
+    OccurrenceRow,
+    ["schedule", "logical_time", "origin"],
     Index("occurrences_at", "at"),
     _build_partial_index("occurrences_waiting", IS_WAITING, "schedule", "logical_time"),
 )
@@ -865,73 +641,29 @@ run_outcomes = Table(  # The final states of deleted top-level runs, for the tas
     Index("run_outcomes_times", "workflow", "time", "run"),
 )
 
-backfills = Table(
+backfills = _build_table(
     "backfills",
-    metadata,
-    Column("id", Text, primary_key=True),
+    BackfillRow,
+    ["id"],
     Column("schedule", Text, nullable=False),
     Column("version", Integer, nullable=False),
-    Column("begins_at", Timestamp, nullable=False),
-    Column("ends_at", Timestamp, nullable=False),
-    Column("parallel", Integer, nullable=False),
-    Column("newest_first", Boolean, nullable=False),
-    Column("force", Boolean, nullable=False),
-    Column("only_failed", Boolean, nullable=False, server_default=text("false")),
-    Column("task_class", Text),  # NULL means the class `batch`, but without its retry settings.
-    Column("total", Integer, nullable=False),
-    Column("by", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
-    Column("desired_state", Text, nullable=False),
-    # The scheduler writes the following columns.
-    Column("cursor", Timestamp, nullable=False),
-    Column("started", Integer, nullable=False),
-    Column("existing", Integer, nullable=False),
-    Column("refused", Integer, nullable=False),
-    Column("finished_at", Timestamp),
     Index("backfills_schedule", "schedule", "finished_at"),
+    exclude={"deployed"},
 )
 
-# The event processor's tables. `warrener.db.rows.events` explains their columns.
-
-_COLUMN_TYPES: dict[Any, Any] = {
-    str: Text,
-    RunId: Text,
-    int: BigInteger,
-    float: Double,
-    bool: Boolean,
-    datetime: Timestamp,
-}
+# The event processor's tables
 
 
-def _build_column(name: str, hint: Any) -> Column[Any]:
-    if name == "id":
-        return Column(name, Serial, nullable=False, autoincrement=True)
-    kind, *optional = get_args(hint) or [hint]
-    return Column(
-        name,
-        DeadlineTimestamp if name == "deadline_at" else _COLUMN_TYPES[kind],
-        nullable=bool(optional),
-        autoincrement=False,
-    )
-
-
-def _build_table_from_row(name: str, row: type, keys: int, *indexes: str) -> Table:
-    """Create a table from a row class whose first `keys` fields form the primary key.
+def _build_event_table(name: str, row: type, keys: int, *indexes: str) -> Table:
+    """Create a table for `KeyedTable` from a row class whose first `keys` fields form the primary key.
 
     Each index is given as space-separated column names, and omits the rows in which its last column is NULL.
     """
-    columns = {field: _build_column(field, hint) for field, hint in get_type_hints(row).items()}
-    built_indexes = []
+    table = _build_table(name, row, get_field_names(row)[:keys], int_type=BigInteger)
     for names in map(str.split, indexes):
-        index_name, is_not_null = "_".join([name, *names]), text(f'"{names[-1]}" IS NOT NULL')
-        built_indexes.append(
-            _build_partial_index(index_name, is_not_null, *names)
-            if columns[names[-1]].nullable
-            else Index(index_name, *names)
-        )
-    return Table(
-        name, metadata, *columns.values(), PrimaryKeyConstraint(*[*columns][:keys]), *built_indexes, info={"row": row}
-    )
+        where = text(f'"{names[-1]}" IS NOT NULL') if table.c[names[-1]].nullable else None
+        table.append_constraint(Index("_".join([name, *names]), *names, sqlite_where=where, postgresql_where=where))
+    return table
 
 
 journal = Table(
@@ -940,22 +672,22 @@ journal = Table(
     Column("id", SmallInteger, primary_key=True, autoincrement=False),  # The table's only row also serves as the lock.
     Column("offset", BigInteger, nullable=False),
 )
-inbox_items = _build_table_from_row("inbox_items", events.InboxItemRow, 1)
-wakeups = _build_table_from_row("wakeups", events.WakeupRow, 1)
-entries = _build_table_from_row("entries", events.JournalEntryRow, 1, "topic offset", "key topic offset", "due_at")
-datasets = _build_table_from_row("datasets", events.DatasetRow, 1, "due_at")
-versions = _build_table_from_row(
+inbox_items = _build_event_table("inbox_items", events.InboxItemRow, 1)
+wakeups = _build_event_table("wakeups", events.WakeupRow, 1)
+entries = _build_event_table("entries", events.JournalEntryRow, 1, "topic offset", "key topic offset", "due_at")
+datasets = _build_event_table("datasets", events.DatasetRow, 1, "due_at")
+versions = _build_event_table(
     "versions", events.DatasetVersionRow, 1, "topic partition offset", "topic offset", "root", "key"
 )
-reads = _build_table_from_row("reads", events.DatasetReadRow, 2, "offset")
-links = _build_table_from_row("links", events.TopicLinkRow, 3, "topic role")
-consumers = _build_table_from_row("consumers", events.ConsumerRow, 1, "due_at")
-deliveries = _build_table_from_row("deliveries", events.DeliveryRow, 2, "consumer outcome offset", "key", "offset")
-pending_batches = _build_table_from_row("pending_batches", events.PendingBatchRow, 2, "consumer due_at")
-waits = _build_table_from_row("waits", events.WaitRow, 1, "run", "due_at")
-interests = _build_table_from_row("interests", events.WaitInterestRow, 3, "wait")
-inherited_urgencies = _build_table_from_row("inherited_urgencies", events.InheritedUrgencyRow, 1)
-results = _build_table_from_row("results", events.CacheEntryRow, 1, "root", "due_at")
-cache_stats = _build_table_from_row("cache_stats", events.CacheStatsRow, 1)
-circuits = _build_table_from_row("circuits", Circuit, 1)
-subscriptions = _build_table_from_row("subscriptions", events.SubscriptionRow, 1)
+reads = _build_event_table("reads", events.DatasetReadRow, 2, "offset")
+links = _build_event_table("links", events.TopicLinkRow, 3, "topic role")
+consumers = _build_event_table("consumers", events.ConsumerRow, 1, "due_at")
+deliveries = _build_event_table("deliveries", events.DeliveryRow, 2, "consumer outcome offset", "key", "offset")
+pending_batches = _build_event_table("pending_batches", events.PendingBatchRow, 2, "consumer due_at")
+waits = _build_event_table("waits", events.WaitRow, 1, "run", "due_at")
+interests = _build_event_table("interests", events.WaitInterestRow, 3, "wait")
+inherited_urgencies = _build_event_table("inherited_urgencies", events.InheritedUrgencyRow, 1)
+results = _build_event_table("results", events.CacheEntryRow, 1, "root", "due_at")
+cache_stats = _build_event_table("cache_stats", events.CacheStatsRow, 1)
+circuits = _build_event_table("circuits", Circuit, 1)
+subscriptions = _build_event_table("subscriptions", events.SubscriptionRow, 1)

@@ -292,13 +292,13 @@ class NotificationQueries:
         key = (notifications.c.destination, notifications.c.group)
         last = select(func.max(notifications.c.id)).where(tuple_(*key).in_(sorted(groups))).group_by(*key)
         found = self._connection.execute(select(notifications).where(notifications.c.id.in_(last)))
-        return {(row.destination, row.group): _to_notification_row(row) for row in found}
+        return {(row.destination, row.group): NotificationRow(*row) for row in found}
 
     def list_by_group(self, group: str) -> Sequence[NotificationRow]:
         found = self._connection.execute(
             select(notifications).where(notifications.c.group == group).order_by(notifications.c.id)
         )
-        return [_to_notification_row(row) for row in found]
+        return [NotificationRow(*row) for row in found]
 
     def add(self, notifications: Iterable[NotificationRow]) -> None:
         rows = [
@@ -323,7 +323,7 @@ class NotificationQueries:
             _NOTIFICATIONS_TABLE.c.ended_at.is_(None), _NOTIFICATIONS_TABLE.c.next_try_at <= now
         )
         return [
-            _to_notification_row(row)
+            NotificationRow(*row)
             for row in self._connection.execute(query.order_by(_NOTIFICATIONS_TABLE.c.next_try_at).limit(limit))
         ]
 
@@ -343,8 +343,8 @@ class NotificationQueries:
         values = {"claimed_by": by, "tries": seen.tries + 1, "sealed": True}
         if self._connection.execute(update(_NOTIFICATIONS_TABLE).where(unchanged).values(values)).rowcount != 1:
             return None
-        return _to_notification_row(
-            self._connection.execute(select(_NOTIFICATIONS_TABLE).where(_NOTIFICATIONS_TABLE.c.id == seen.id)).one()
+        return NotificationRow(
+            *self._connection.execute(select(_NOTIFICATIONS_TABLE).where(_NOTIFICATIONS_TABLE.c.id == seen.id)).one()
         )
 
     def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
@@ -365,10 +365,6 @@ class NotificationQueries:
 
 
 _NOTIFICATIONS_TABLE = notifications
-
-
-def _to_notification_row(row: Row[Any]) -> NotificationRow:
-    return NotificationRow(**{name: getattr(row, name) for name in _NOTIFICATION_FIELDS})
 
 
 class EmailAddressQueries:

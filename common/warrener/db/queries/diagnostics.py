@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Sequence
 from datetime import datetime
-from typing import Any
 
-from sqlalchemy import Connection, Row, delete, func, select
+from sqlalchemy import Connection, delete, func, select
 
 from warrener.broker.base import Message
 from warrener.core.ids import TaskRef
@@ -15,15 +13,6 @@ from warrener.db.queries.base import build_text_parameter
 from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.tables import dead_letters, inbox, logs, outbox, stale_reports
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS
-
-
-def parse_headers(text: str) -> dict[str, str]:
-    """Parse a stored message's headers. Corrupt headers count as empty, so that other messages can still be read."""
-    try:
-        found = json.loads(text)
-    except (ValueError, RecursionError):  # Deeply nested lists raise RecursionError.
-        found = None
-    return {str(name): str(value) for name, value in found.items()} if isinstance(found, dict) else {}
 
 
 class MessageQueries:
@@ -50,7 +39,7 @@ class MessageQueries:
                 priority=row.priority,
                 mandatory=row.mandatory,
                 correlation_id=row.correlation_id,
-                headers=parse_headers(row.headers),
+                headers=row.headers,
             )
             for row in rows
         ]
@@ -92,11 +81,11 @@ class DiagnosticQueries:
 
     def list_dead_letters(self, limit: int) -> Sequence[DeadLetterRow]:
         rows = self._connection.execute(select(dead_letters).order_by(dead_letters.c.id.desc()).limit(limit))
-        return [_to_dead_letter_row(row) for row in rows]
+        return [DeadLetterRow(*row) for row in rows]
 
     def get_dead_letter(self, dead_letter_id: int) -> DeadLetterRow | None:
         row = self._connection.execute(select(dead_letters).where(dead_letters.c.id == dead_letter_id)).one_or_none()
-        return None if row is None else _to_dead_letter_row(row)
+        return None if row is None else DeadLetterRow(*row)
 
     def delete_dead_letter(self, dead_letter_id: int) -> None:
         self._connection.execute(delete(dead_letters).where(dead_letters.c.id == dead_letter_id))
@@ -117,18 +106,3 @@ class DiagnosticQueries:
             if count > max_count or size > max_bytes:
                 return self._connection.execute(delete(dead_letters).where(dead_letters.c.id <= number)).rowcount
         return 0
-
-
-def _to_dead_letter_row(row: Row[Any]) -> DeadLetterRow:
-    return DeadLetterRow(
-        id=row.id,
-        message_id=row.message_id,
-        reason=row.reason,
-        exchange=row.exchange,
-        routing_key=row.routing_key,
-        kind=row.kind,
-        body=bytes(row.body),
-        headers=parse_headers(row.headers),
-        at=row.at,
-        project=row.project,
-    )

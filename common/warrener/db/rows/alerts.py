@@ -59,6 +59,14 @@ class NotificationRow:
 
     The alert processor defines the format of `content`. A `sealed` notification may already have been sent, so no more
     alerts can be added to it.
+
+    Attributes:
+        token: A permanent identifier, which is used as the Message-ID.
+        destination: Either `mail:ADDRESS` or `webhook:NAME`.
+        group: Alerts with the same group and destination share notifications.
+        due_at: For `window_s` from this time, later alerts are collected for the next notification.
+        claimed_by: The alert processor that is currently sending the notification.
+        outcome: The result of the delivery, or the reason for its delay.
     """
 
     token: str
@@ -119,7 +127,7 @@ class OverdueTask:
 
 @dataclass(frozen=True, slots=True)
 class UnfinishedRun:
-    """An unfinished run. `moved_at` is the time at which one of its tasks last changed."""
+    """An unfinished run. `last_activity_at` is the time at which one of its tasks last changed."""
 
     run: str
     workflow: str

@@ -59,7 +59,10 @@ class TokenBucketRow(NamedTuple):
 
 
 class ShareUsageRow(NamedTuple):
-    """The slot-seconds on a task queue that one scheduler has charged to an owner or a project, decayed to `at`."""
+    """The slot-seconds on a task queue that one scheduler has charged to an owner or a project, decayed to `at`.
+
+    Each scheduler has its own rows, so that ticks never block each other.
+    """
 
     task_queue: TaskQueue
     key: str

@@ -44,15 +44,21 @@ class RunRow:
     project: str = DEFAULT_PROJECT
     paused_at: datetime | None = None
     final_task_count: int | None = None
+    """The number of `finally` tasks, which start after all others have ended."""
     on_failure: str | None = None
+    """`stop` or `fail_fast`. With `None`, the other tasks continue after a failure."""
     halted: bool | None = None
     """Whether a failure or an abort has halted the run since it last started."""
     outcome: str | None = None
+    """`succeeded` or `failed`, if a task sets the run's result."""
     groups: str | None = None
+    """The maximum number of concurrent tasks per group, as JSON. The key `""` applies to all tasks."""
     parent: RunId | None = None
     parent_n: int | None = None
     task_class: str | None = None
+    """The class of all tasks, if the submission chose one."""
     concurrency: str | None = None
+    """The concurrency key, qualified by the project. At most `max_runs` runs with this key run at the same time."""
     max_runs: int | None = None
     when_full: str | None = None
     """The policy that applies when the run's `concurrency` key is full.
@@ -75,7 +81,10 @@ class RunRow:
     """The time until which the run is blocked. This field and `expires_at` are cleared once their time has passed."""
     expires_at: datetime | None = None
     cancelled_by_operator: bool | None = None
-    """Whether an operator has cancelled the run since it last started. Cleared when the run ends."""
+    """Whether an operator has cancelled the run since it last started. Cleared when the run ends.
+
+    If so, an operator's next cancellation also stops `finally` and `cleanup` tasks.
+    """
     stale_outputs: str | None = None
     """The ranges of tasks whose output files a rerun has made stale, as JSON."""
     origin_max: int | None = None
@@ -154,6 +163,7 @@ class DefinitionRow:
     definition: str
     created_at: datetime
     package: str | None = None
+    """The digest of the workflow's code package."""
 
 
 @dataclass(frozen=True, slots=True)

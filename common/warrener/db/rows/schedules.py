@@ -29,7 +29,7 @@ BackfillDesiredState = Literal["running", "paused", "cancelled"]
 
 
 def build_schedule_name(project: str, workflow: str) -> str:
-    """Return the name that identifies a deployed workflow in the database."""
+    """Return the name that identifies a deployed workflow in the database, which is `PROJECT/WORKFLOW`."""
     return f"{project}/{workflow}"
 
 

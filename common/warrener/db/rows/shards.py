@@ -8,7 +8,7 @@ from datetime import datetime
 
 @dataclass(frozen=True, slots=True)
 class ShardRow:
-    """A shard and its lease. `owner` is the name of the leading scheduler.
+    """A shard and its lease. `leader` is the name of the leading scheduler, if there is one.
 
     The leader increments `heartbeat` for as long as it is alive. `at` is the time on the leader's clock at the last
     increment.

@@ -256,7 +256,7 @@ class ChangeCursor:
 
 @dataclass(frozen=True, slots=True)
 class RunTimeRow:
-    """The average run time of a workflow's task, as of the time `at`."""
+    """The average run time of a workflow's task, as of the time `at`. All versions of a workflow share it."""
 
     workflow: str
     task: str

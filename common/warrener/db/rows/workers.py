@@ -24,6 +24,8 @@ WORKER_RETENTION = timedelta(hours=1)
 class WorkerRow(NamedTuple):
     """A worker as of its latest heartbeat. Fields that are not described here are copied from `Heartbeat`.
 
+    Lists, mappings and `attributes` are stored as JSON.
+
     Attributes:
         attempts: The number of attempts that the worker holds.
         attributes: The host attributes, or None if the worker has not sent them yet.
