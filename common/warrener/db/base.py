@@ -34,7 +34,6 @@ from warrener.db.queries.commands import CommandQueries
 from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
 from warrener.db.queries.diagnostics import DiagnosticQueries, MessageQueries
 from warrener.db.queries.events import EventQueries
-from warrener.db.queries.host_restrictions import HostRestrictionQueries
 from warrener.db.queries.limits import LimitQueries
 from warrener.db.queries.maps import MapQueries
 from warrener.db.queries.retention import RetentionQueries
@@ -74,7 +73,6 @@ class Transaction:
         self.email_addresses = EmailAddressQueries(connection)
         self.overdue = OverdueQueries(connection)
         self.suspensions = SuspensionQueries(connection)
-        self.host_restrictions = HostRestrictionQueries(connection)
         self.limits = LimitQueries(connection)
         self.schedules = ScheduleQueries(connection)
         self.occurrences = OccurrenceQueries(connection)

@@ -14,18 +14,12 @@ from warrener.core.ids import InstanceId, RunId
 from warrener.db.rows.commands import AuditEntry, NewRunCommand
 from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.events import InboxItemRow, WakeupRow
-from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, ShareUsageRow
 from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.rows.runs import AnnotationRow, DefinitionRow, RunRow
 from warrener.db.rows.schedules import BackfillRow, OccurrenceRow, ScheduleRow
-from warrener.db.rows.tasks import (
-    AttemptRow,
-    DependencyEdge,
-    TaskChange,
-    TaskRow,
-    UsageRow,
-)
+from warrener.db.rows.tasks import AttemptRow, DependencyEdge, TaskChange, TaskRow, UsageRow
+from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 

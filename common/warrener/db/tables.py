@@ -10,85 +10,61 @@ and lowercase letters, which sort in the same order under every collation.
 """
 
 from __future__ import annotations
-from collections.abc import Callable
-from datetime import UTC
-from datetime import datetime
-from datetime import timedelta
-from functools import lru_cache
-from typing import Any
-from typing import get_args
-from typing import get_type_hints
-import structlog
-from sqlalchemy import BigInteger
-from sqlalchemy import Boolean
-from sqlalchemy import Column
-from sqlalchemy import ColumnElement
-from sqlalchemy import Dialect
-from sqlalchemy import Double
-from sqlalchemy import Index
-from sqlalchemy import Integer
-from sqlalchemy import LargeBinary
-from sqlalchemy import MetaData
-from sqlalchemy import PrimaryKeyConstraint
-from sqlalchemy import SmallInteger
-from sqlalchemy import Table
-from sqlalchemy import Text
-from sqlalchemy import TextClause
-from sqlalchemy import TypeDecorator
-from sqlalchemy import UniqueConstraint
-from sqlalchemy import func
-from sqlalchemy import literal_column
-from sqlalchemy import text
-from warrener.core.errors import StoreRejectedError
-from warrener.core.field_types import MAX_DATETIME
-from warrener.core.field_types import MIN_DATETIME
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.ids import RANDOM_PREFIX_LENGTH
-from warrener.db.rows import events
-from warrener.scheduling.circuits import Circuit
-from warrener.scheduling.ordering import NEVER
-from warrener.scheduling.ordering import TaskSortKey
+
 import json
-from collections.abc import Collection
-from collections.abc import Iterator
-from collections.abc import Mapping
-from collections.abc import Sequence
-from functools import cache
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from functools import cache, lru_cache
 from inspect import signature
 from types import NoneType
+from typing import Any, get_args, get_type_hints
+
+import structlog
+from sqlalchemy import (
+    BigInteger,
+    Boolean,
+    Column,
+    ColumnElement,
+    Dialect,
+    Double,
+    Index,
+    Integer,
+    LargeBinary,
+    MetaData,
+    PrimaryKeyConstraint,
+    SmallInteger,
+    Table,
+    Text,
+    TextClause,
+    TypeDecorator,
+    UniqueConstraint,
+    func,
+    literal_column,
+    text,
+)
 from sqlalchemy.schema import SchemaItem
-from warrener.db.rows.alerts import EmailAddressRow
-from warrener.db.rows.alerts import NotificationRow
+
+from warrener.core.errors import StoreRejectedError
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
+from warrener.core.ids import DEFAULT_PROJECT, RANDOM_PREFIX_LENGTH
+from warrener.db.rows import events
+from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.commands import AuditEntry
-from warrener.db.rows.configuration import ConfigFileRow
-from warrener.db.rows.configuration import SettingRow
-from warrener.db.rows.diagnostics import DeadLetterRow
-from warrener.db.rows.diagnostics import LogChunkRow
-from warrener.db.rows.diagnostics import StaleReportRow
-from warrener.db.rows.host_restrictions import WorkerCrashRow
-from warrener.db.rows.limits import LimitHoldRow
-from warrener.db.rows.limits import RetainedLimitRow
-from warrener.db.rows.limits import ShareUsageRow
-from warrener.db.rows.limits import TokenBucketRow
-from warrener.db.rows.maps import MapItemsRow
-from warrener.db.rows.maps import MapRow
-from warrener.db.rows.runs import AnnotationRow
-from warrener.db.rows.runs import DefinitionRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import BackfillRow
-from warrener.db.rows.schedules import DeploymentRow
-from warrener.db.rows.schedules import OccurrenceRow
-from warrener.db.rows.schedules import ScheduleRow
-from warrener.db.rows.shards import SchedulerRow
-from warrener.db.rows.shards import ShardRow
+from warrener.db.rows.configuration import ConfigFileRow, SettingRow
+from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, ShareUsageRow, TokenBucketRow
+from warrener.db.rows.maps import MapItemsRow, MapRow
+from warrener.db.rows.runs import AnnotationRow, DefinitionRow, RunRow
+from warrener.db.rows.schedules import BackfillRow, DeploymentRow, OccurrenceRow, ScheduleRow
+from warrener.db.rows.shards import SchedulerRow, ShardRow
 from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.rows.tasks import AttemptRow
-from warrener.db.rows.tasks import RunTimeRow
-from warrener.db.rows.tasks import UsageRow
-from warrener.db.rows.workers import WorkerRow
+from warrener.db.rows.tasks import AttemptRow, RunTimeRow, UsageRow
+from warrener.db.rows.workers import WorkerCrashRow, WorkerRow
 from warrener.scheduling.alerts import Alert
+from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.limits import LimitAllocation
+from warrener.scheduling.ordering import NEVER, TaskSortKey
 
 log = structlog.get_logger(__name__)
 

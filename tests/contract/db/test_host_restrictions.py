@@ -6,8 +6,8 @@ from tests.support.databases import DAY, NOW, RUN, insert_tasks, make_task_row
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, WorkerChanges
-from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.suspensions import SuspensionRow
+from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 
@@ -31,7 +31,7 @@ async def test_quarantine_replaces_previous_one(store: Store) -> None:
         ChangeSet(workers=WorkerChanges(quarantines=later, cleared_quarantines=["a"])),
     ):
         await store.transact(lambda tx, changes=changes: tx.write(changes))  # type: ignore[misc]
-    assert await store.read(lambda tx: tx.host_restrictions.list_quarantines()) == later
+    assert await store.read(lambda tx: tx.workers.list_quarantines()) == later
 
 
 async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store) -> None:
@@ -46,10 +46,7 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
     async def left(*changes: ChangeSet) -> list[tuple[int, int]]:
         for change in changes:
             await store.transact(lambda tx, one=change: tx.write(one))  # type: ignore[misc]
-        return [
-            (crash.n, crash.attempt)
-            for crash in await store.read(lambda tx: tx.host_restrictions.list_worker_crashes([1]))
-        ]
+        return [(crash.n, crash.attempt) for crash in await store.read(lambda tx: tx.workers.list_crashes([1]))]
 
     assert await left(
         ChangeSet(workers=WorkerChanges(crashes=crashes)), ChangeSet(workers=WorkerChanges(crashes=crashes[:2]))
@@ -58,6 +55,6 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
         (1, 2),
         (1, 3),
     ]
-    assert await store.read(lambda tx: tx.host_restrictions.list_worker_crashes([2])) == []
+    assert await store.read(lambda tx: tx.workers.list_crashes([2])) == []
     assert await left(ChangeSet(workers=WorkerChanges(revived=[InstanceId("b2")]))) == [(1, 1), (1, 3)]
     assert await left(ChangeSet(workers=WorkerChanges(cleared_crash_counts=[RUN]))) == []

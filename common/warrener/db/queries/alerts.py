@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import asdict, fields
+from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, Row, bindparam, delete, false, func, insert, select, tuple_, update
-from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy import Row, bindparam, false, func, insert, select, tuple_, update
 
 from warrener.core.errors import FencedError
+from warrener.db.queries.base import Queries, build_upsert
 from warrener.db.rows.alerts import (
     AlertFilter,
     AlertRow,
@@ -26,7 +26,7 @@ from warrener.db.tables import (
     IS_READY,
     alerts,
     email_addresses,
-    installation,
+    get_field_names,
     needs,
     notifications,
     runs,
@@ -35,31 +35,18 @@ from warrener.db.tables import (
 from warrener.scheduling.alerts import Alert, Severity
 from warrener.scheduling.task_policy import parse_policy
 
-_ALERT_FIELDS = tuple(field.name for field in fields(Alert))
+_ALERT_FIELDS = get_field_names(Alert)
 _SEVERITIES = frozenset(Severity)
-_ALERT_ROW_FIELDS = (
-    "id", "at", "incident", "processed_at", "repeats", "resolved_at", "resolution", "acked_at", "acked_by", "note",
-)  # fmt: skip
+_ALERT_ROW_FIELDS = tuple(name for name in get_field_names(AlertRow) if name != "alert")
 
 
-class AlertQueries:
+class AlertQueries(Queries):
     """Queries for alerts and incidents."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
         """Store an alert that arrived in a message. A repeated message ID is ignored."""
-        insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        fields = {name: getattr(alert, name) for name in _ALERT_FIELDS}
-        row = {
-            **fields,
-            "incident": alert.incident,
-            "severity": str(alert.severity),
-            "at": at,
-            "message_id": message_id,
-        }
-        self._connection.execute(insert(alerts).values(row).on_conflict_do_nothing(index_elements=["message_id"]))
+        row = {**asdict(alert), "incident": alert.incident, "at": at, "message_id": message_id}
+        self._connection.execute(build_upsert(alerts, self._dialect, keep_existing=True), row)
 
     def list(self, criteria: AlertFilter) -> Sequence[AlertRow]:
         query = select(alerts).where(alerts.c.resolved == false())
@@ -142,7 +129,7 @@ class AlertQueries:
             changed += self._connection.execute(update(alerts).where(condition).values(processed_at=now)).rowcount
         if processed.dropped:
             condition = alerts.c.id.in_(processed.dropped) & alerts.c.processed_at.is_(None)
-            changed += self._connection.execute(delete(alerts).where(condition)).rowcount
+            changed += self._delete(alerts, condition)
         if changed != len(processed.opened) + len(processed.dropped):
             raise FencedError("another alert processor has already processed these alerts")
         if processed.repeated:
@@ -172,17 +159,11 @@ def _to_alert_row(row: Row[Any]) -> AlertRow:
 
 
 _MAX_TASKS = 20_000
-_RUN_COLUMNS = (
-    runs.c.id, runs.c.workflow, runs.c.owner, runs.c.site, runs.c.state, runs.c.accepted_at, runs.c.unfinished,
-    runs.c.tasks,
-)  # fmt: skip
+_RUN_COLUMNS = runs.c["id", "workflow", "owner", "site", "state", "accepted_at", "unfinished", "tasks"]
 
 
-class OverdueQueries:
+class OverdueQueries(Queries):
     """Queries for tasks and runs that are taking longer than they should."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def list_overdue_tasks(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[OverdueTask]:
         """Return unfinished tasks whose deadline has passed, earliest deadline first.
@@ -203,8 +184,7 @@ class OverdueQueries:
             first.run, first.n, first.name, first.workflow, runs.c.owner, func.coalesce(runs.c.site, ""), first.state,
             first.deadline_at,
         ).join(runs, runs.c.id == first.run)  # fmt: skip
-        rows = self._connection.execute(query.order_by(first.deadline_at, first.run, first.n))
-        return [OverdueTask(*row) for row in rows]
+        return self._fetch_all(OverdueTask, query.order_by(first.deadline_at, first.run, first.n))
 
     def get_unfinished_tasks(self, run: str) -> dict[int, UnfinishedTask]:
         """Return the unfinished tasks of a run, by task number."""
@@ -266,24 +246,15 @@ class OverdueQueries:
 
     def count_ready(self, maximum: int) -> int:
         """Count the ready tasks in all shards, stopping at `maximum`."""
-        some = select(tasks.c.n).where(IS_READY).limit(maximum).subquery()
-        return self._connection.scalar(select(func.count()).select_from(some)) or 0
+        return self._count(select(tasks.c.n).where(IS_READY).limit(maximum))
 
 
-_NOTIFICATION_FIELDS = tuple(field.name for field in fields(NotificationRow))
-
-
-class NotificationQueries:
+class NotificationQueries(Queries):
     """Queries for notifications."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def lock(self) -> None:
         """Block other alert processors until this transaction commits."""
-        # This row serves as a mutex, as it does for the configuration. SQLite needs no lock, because it has only one
-        # writer.
-        self._connection.execute(select(installation.c.id).with_for_update())
+        self._lock_installation()
 
     def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
         """Return the latest notification for each pair of destination and group."""
@@ -295,57 +266,38 @@ class NotificationQueries:
         return {(row.destination, row.group): NotificationRow(*row) for row in found}
 
     def list_by_group(self, group: str) -> Sequence[NotificationRow]:
-        found = self._connection.execute(
-            select(notifications).where(notifications.c.group == group).order_by(notifications.c.id)
-        )
-        return [NotificationRow(*row) for row in found]
+        query = select(notifications).where(notifications.c.group == group)
+        return self._fetch_all(NotificationRow, query.order_by(notifications.c.id))
 
-    def add(self, notifications: Iterable[NotificationRow]) -> None:
-        rows = [
-            {name: getattr(notification, name) for name in _NOTIFICATION_FIELDS if name != "id"}
-            for notification in notifications
-        ]
-        if rows:
-            self._connection.execute(insert(_NOTIFICATIONS_TABLE), rows)
+    def add(self, rows: Iterable[NotificationRow]) -> None:
+        """Store new notifications. The database assigns their IDs."""
+        if values := [{name: value for name, value in asdict(row).items() if name != "id"} for row in rows]:
+            self._connection.execute(insert(notifications), values)
 
     def update_content(self, notification: NotificationRow) -> None:
         """Update the content of a notification, or raise `FencedError` if it has been sealed in the meantime."""
-        open_ = (_NOTIFICATIONS_TABLE.c.id == notification.id) & ~_NOTIFICATIONS_TABLE.c.sealed
-        written = self._connection.execute(
-            update(_NOTIFICATIONS_TABLE).where(open_).values(content=notification.content)
-        )
+        open_ = (notifications.c.id == notification.id) & ~notifications.c.sealed
+        written = self._connection.execute(update(notifications).where(open_).values(content=notification.content))
         if written.rowcount != 1:
             raise FencedError("a notification was claimed for sending while alerts were being added to it")
 
     def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
         """Return the notifications that are due for sending, whether or not they are claimed."""
-        query = select(_NOTIFICATIONS_TABLE).where(
-            _NOTIFICATIONS_TABLE.c.ended_at.is_(None), _NOTIFICATIONS_TABLE.c.next_try_at <= now
-        )
-        return [
-            NotificationRow(*row)
-            for row in self._connection.execute(query.order_by(_NOTIFICATIONS_TABLE.c.next_try_at).limit(limit))
-        ]
+        query = select(notifications).where(notifications.c.ended_at.is_(None), notifications.c.next_try_at <= now)
+        return self._fetch_all(NotificationRow, query.order_by(notifications.c.next_try_at).limit(limit))
 
     def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
         """Claim and seal a notification, or return `None` if it has changed since `seen` was read."""
-        holder = (
-            _NOTIFICATIONS_TABLE.c.claimed_by.is_(None)
-            if seen.claimed_by is None
-            else _NOTIFICATIONS_TABLE.c.claimed_by == seen.claimed_by
-        )
         unchanged = (
-            (_NOTIFICATIONS_TABLE.c.id == seen.id)
-            & _NOTIFICATIONS_TABLE.c.ended_at.is_(None)
-            & (_NOTIFICATIONS_TABLE.c.tries == seen.tries)
-            & holder
+            (notifications.c.id == seen.id)
+            & notifications.c.ended_at.is_(None)
+            & (notifications.c.tries == seen.tries)
+            & (notifications.c.claimed_by == seen.claimed_by)  # SQLAlchemy writes `IS NULL` for `None`.
         )
         values = {"claimed_by": by, "tries": seen.tries + 1, "sealed": True}
-        if self._connection.execute(update(_NOTIFICATIONS_TABLE).where(unchanged).values(values)).rowcount != 1:
+        if self._connection.execute(update(notifications).where(unchanged).values(values)).rowcount != 1:
             return None
-        return NotificationRow(
-            *self._connection.execute(select(_NOTIFICATIONS_TABLE).where(_NOTIFICATIONS_TABLE.c.id == seen.id)).one()
-        )
+        return self._fetch_first(NotificationRow, select(notifications).where(notifications.c.id == seen.id))
 
     def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
         """Record the final outcome of a claimed notification."""
@@ -357,42 +309,31 @@ class NotificationQueries:
 
     def _update_claimed(self, claimed: NotificationRow, **values: Any) -> None:
         condition = (
-            (_NOTIFICATIONS_TABLE.c.id == claimed.id)
-            & (_NOTIFICATIONS_TABLE.c.claimed_by == claimed.claimed_by)
-            & (_NOTIFICATIONS_TABLE.c.tries == claimed.tries)
+            (notifications.c.id == claimed.id)
+            & (notifications.c.claimed_by == claimed.claimed_by)
+            & (notifications.c.tries == claimed.tries)
         )
-        self._connection.execute(update(_NOTIFICATIONS_TABLE).where(condition).values(values))
+        self._connection.execute(update(notifications).where(condition).values(values))
 
 
-_NOTIFICATIONS_TABLE = notifications
-
-
-class EmailAddressQueries:
+class EmailAddressQueries(Queries):
     """Queries for owners' email addresses. Writers must call `NotificationQueries.lock` first."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def get_by_owners(self, owners: Collection[str]) -> dict[str, EmailAddressRow]:
         query = select(email_addresses).where(email_addresses.c.owner.in_(sorted(owners)))
         return {row.owner: EmailAddressRow(*row) for row in self._connection.execute(query)} if owners else {}
 
     def list_page(self, after: str, limit: int) -> Sequence[EmailAddressRow]:
-        query = (
-            select(email_addresses)
-            .where(email_addresses.c.owner > after)
-            .order_by(email_addresses.c.owner)
-            .limit(limit)
-        )
-        return [EmailAddressRow(*row) for row in self._connection.execute(query)]
+        query = select(email_addresses).where(email_addresses.c.owner > after)
+        return self._fetch_all(EmailAddressRow, query.order_by(email_addresses.c.owner).limit(limit))
 
     def find_by_code(self, digest: str) -> EmailAddressRow | None:
-        row = self._connection.execute(select(email_addresses).where(email_addresses.c.code_digest == digest)).first()
-        return None if row is None else EmailAddressRow(*row)
+        return self._fetch_first(
+            EmailAddressRow, select(email_addresses).where(email_addresses.c.code_digest == digest)
+        )
 
     def put(self, row: EmailAddressRow) -> None:
-        self.remove(row.owner)
-        self._connection.execute(insert(email_addresses), asdict(row))
+        self._upsert(email_addresses, [asdict(row)])
 
     def remove(self, owner: str) -> None:
-        self._connection.execute(delete(email_addresses).where(email_addresses.c.owner == owner))
+        self._delete(email_addresses, email_addresses.c.owner == owner)

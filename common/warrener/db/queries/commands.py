@@ -3,50 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import fields
-from functools import lru_cache
-from typing import Any, TypeVar
+from typing import TypeVar
 
-from sqlalchemy import ColumnElement, Connection, Integer, Select, Table, bindparam, exists, select
+from sqlalchemy import ColumnElement, Table, bindparam, exists
 
 from warrener.core.ids import RunId
 from warrener.core.json_utils import parse_json_object
-from warrener.db.queries.base import build_text_parameter
-from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
+from warrener.db.queries.base import Queries, build_select_queued, build_text_parameter, select_fields, to_shard_tuple
 from warrener.db.rows.commands import TICKET_FIELD, AuditEntry, RunCommand
 from warrener.db.rows.runs import RunExclusion
 from warrener.db.tables import IS_PENDING, audit_entries, run_commands, runs
 
 T = TypeVar("T", RunCommand, AuditEntry)
 
+_SELECT_COMMANDS = select_fields(run_commands, RunCommand)
+_SELECT_PENDING = _SELECT_COMMANDS.where(IS_PENDING)
+_SELECT_BY_RUN = _SELECT_COMMANDS.where(run_commands.c.run == bindparam("run")).order_by(run_commands.c.id)
+_SELECT_AUDIT_ENTRIES = (
+    select_fields(audit_entries, AuditEntry).where(audit_entries.c.run == bindparam("run")).order_by(audit_entries.c.id)
+)
 
-class CommandQueries:
+
+class CommandQueries(Queries):
     """Queries for pending run commands and for the audit entries of executed ones."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def list_pending(
         self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[RunCommand]:
         """Return the commands for these shards that are not deferred, oldest first."""
-        query = _build_select_pending(to_shard_tuple(shards))
+        query = build_select_queued(_SELECT_PENDING, run_commands, to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(is_not_excluded(run_commands.c.run, exclude))
-        return [RunCommand(*row) for row in self._connection.execute(query, {"limit": limit})]
+        return self._fetch_all(RunCommand, query, {"limit": limit})
 
     def list_by_run(self, run: RunId) -> Sequence[RunCommand]:
         """Return the pending commands for one run, oldest first."""
-        return [RunCommand(*row) for row in self._connection.execute(_build_select_by_run(), {"run": run})]
+        return self._fetch_all(RunCommand, _SELECT_BY_RUN, {"run": run})
 
     def find_by_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[RunCommand], Sequence[AuditEntry]]:
         """Return the pending commands and the audit entries of these runs that carry the given ticket."""
-        bound = build_text_parameter(self._connection.dialect.name)
+        bound = build_text_parameter(self._dialect)
 
         def read(table: Table, row_type: type[T]) -> list[T]:
-            query = select(*(table.c[field.name] for field in fields(row_type)))
+            query = select_fields(table, row_type)
             query = query.join(bound.table, table.c.run == bound.table.c.text).where(table.c.detail.is_not(None))
-            rows = self._connection.execute(query, bound.bind((run,) for run in runs))
+            rows = self._connection.execute(query, bound.bind_values(runs))
             return [row_type(*row) for row in rows if parse_json_object(row.detail).get(TICKET_FIELD) == ticket]
 
         # Read the commands first, so that a command executed in between is seen twice instead of being missed.
@@ -54,7 +55,7 @@ class CommandQueries:
 
     def list_audit_entries(self, run: RunId) -> Sequence[AuditEntry]:
         """Return the audit entries of a run, oldest first."""
-        return [AuditEntry(*row) for row in self._connection.execute(_build_select_audit_entries(), {"run": run})]
+        return self._fetch_all(AuditEntry, _SELECT_AUDIT_ENTRIES, {"run": run})
 
 
 def is_not_excluded(run: ColumnElement[str], exclude: RunExclusion) -> ColumnElement[bool]:
@@ -67,29 +68,3 @@ def is_not_excluded(run: ColumnElement[str], exclude: RunExclusion) -> ColumnEle
 def has_pending_command() -> ColumnElement[bool]:
     """Return the condition that a run has a command that its shard leader has not executed yet."""
     return exists().where(run_commands.c.run == runs.c.id)
-
-
-def _select_commands() -> Select[Any]:
-    return select(*(run_commands.c[field.name] for field in fields(RunCommand)))
-
-
-@lru_cache
-def _build_select_pending(shards: tuple[int, ...]) -> Select[Any]:
-    limit = bindparam("limit", type_=Integer())
-    return (
-        _select_commands()
-        .where(IS_PENDING, build_shard_condition(run_commands.c.shard, shards))
-        .order_by(run_commands.c.id)
-        .limit(limit)
-    )
-
-
-@lru_cache
-def _build_select_by_run() -> Select[Any]:
-    return _select_commands().where(run_commands.c.run == bindparam("run")).order_by(run_commands.c.id)
-
-
-@lru_cache
-def _build_select_audit_entries() -> Select[Any]:
-    columns = [audit_entries.c[field.name] for field in fields(AuditEntry)]
-    return select(*columns).where(audit_entries.c.run == bindparam("run")).order_by(audit_entries.c.id)

@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import asdict
 from datetime import datetime
 from functools import cache
 
-from sqlalchemy import Connection, Executable, Table, delete, func, insert, select, update
+from sqlalchemy import Connection, Executable, Table, func, insert, select
 
+from warrener.db.queries.base import Queries
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
-from warrener.db.tables import configuration, installation
+from warrener.db.tables import configuration
 
 
-class SettingQueries:
+class SettingQueries(Queries):
     """Queries for the installation-wide settings that can change at run time.
 
     Each setting that was ever set has one row, with the version at which it last changed.
     """
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-
     def list_all(self) -> Sequence[SettingRow]:
         """Return all rows, sorted by name. The highest `version` is the version of the whole configuration."""
-        rows = self._connection.execute(select(configuration).order_by(configuration.c.name))
-        return [SettingRow(row.name, row.value, row.version, row.at) for row in rows]
+        return self._fetch_all(SettingRow, select(configuration).order_by(configuration.c.name))
 
     def set(self, name: str, value: str | None, at: datetime) -> int:
         """Set a setting, or unset it with `None`, and return the new configuration version.
@@ -32,13 +30,9 @@ class SettingQueries:
         Raises:
             StoreRejectedError: If a concurrent call took the same version.
         """
-        self._connection.execute(select(installation).with_for_update())  # Serializes writers.
-        newest = select(func.coalesce(func.max(configuration.c.version), 0))
-        version: int = self._connection.execute(newest).scalar_one() + 1
-        values = {"value": value, "version": version, "at": at}
-        changed = update(configuration).where(configuration.c.name == name).values(values)
-        if not self._connection.execute(changed).rowcount:
-            self._connection.execute(insert(configuration), {"name": name, **values})
+        self._lock_installation()
+        version: int = self._connection.execute(_newest_version(configuration)).scalar_one() + 1
+        self._upsert(configuration, [asdict(SettingRow(name, value, version, at))])
         return version
 
 
@@ -52,11 +46,12 @@ def _newest_version(table: Table) -> Executable:
     return select(func.coalesce(func.max(table.c.version), 0))
 
 
-class ConfigFileQueries:
+class ConfigFileQueries(Queries):
     """Queries for the versions of one configuration file, which are numbered from 1."""
 
     def __init__(self, connection: Connection, table: Table) -> None:
-        self._connection, self._table = connection, table
+        super().__init__(connection)
+        self._table = table
 
     def get_version(self) -> int:
         """Return the newest version number, or 0 if no file was ever applied."""
@@ -65,10 +60,7 @@ class ConfigFileQueries:
 
     def get_latest(self) -> ConfigFileRow | None:
         """Return the version that is currently in effect, if there is one."""
-        row = self._connection.execute(
-            select(self._table).order_by(self._table.c.version.desc()).limit(1)
-        ).one_or_none()
-        return None if row is None else ConfigFileRow(row.version, row.text, row.by, row.at)
+        return self._fetch_first(ConfigFileRow, select(self._table).order_by(self._table.c.version.desc()))
 
     def add(self, row: ConfigFileRow) -> None:
         """Store a new version, which takes effect, and delete very old versions.
@@ -76,7 +68,5 @@ class ConfigFileQueries:
         Raises:
             StoreRejectedError: If a version with this number already exists.
         """
-        self._connection.execute(
-            insert(self._table), {"version": row.version, "text": row.text, "by": row.by, "at": row.at}
-        )
-        self._connection.execute(delete(self._table).where(self._table.c.version <= row.version - _RETAINED_VERSIONS))
+        self._connection.execute(insert(self._table), asdict(row))
+        self._delete(self._table, self._table.c.version <= row.version - _RETAINED_VERSIONS)

@@ -11,17 +11,15 @@ from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic
 
 from sqlalchemy import (
     ColumnElement,
     Connection,
     Executable,
-    Integer,
     Select,
     Table,
     Text,
-    any_,
     bindparam,
     delete,
     exists,
@@ -29,17 +27,23 @@ from sqlalchemy import (
     or_,
     select,
     text,
-    tuple_,
     update,
 )
-from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.db.queries.base import RowsParameter, build_in_texts_condition
+from warrener.db.queries.base import (
+    LIMIT_PARAMETER,
+    Queries,
+    R,
+    RowsParameter,
+    build_in_condition,
+    build_select_queued,
+    build_upsert,
+    to_shard_tuple,
+)
 from warrener.db.queries.commands import is_not_excluded
-from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.commands import REOPENING_ACTIONS
 from warrener.db.rows.events import (
     ANY_KEY,
@@ -82,20 +86,18 @@ from warrener.db.tables import (
 from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.ordering import Urgency, combine_urgencies
 
-R = TypeVar("R")
-
-LIMIT_PARAMETER = bindparam("limit", type_=Integer())
 _ColumnNames = tuple[str, ...]
 
 
-class KeyedTable(Generic[R]):
+class KeyedTable(Queries, Generic[R]):
     """Generic access to the rows of one table.
 
     A key of several columns is a tuple. Each keyword argument in `equal` requires a column to have the given value.
     """
 
     def __init__(self, connection: Connection, table: Table) -> None:
-        self._connection, self._table, self._dialect = connection, table, connection.dialect.name
+        super().__init__(connection)
+        self._table = table
         self._keys = _get_key_columns(table)
         self._get_key: Any = itemgetter(*range(len(self._keys)))
 
@@ -128,14 +130,13 @@ class KeyedTable(Generic[R]):
 
     def count(self, maximum: int, /, *, after: Any = None, **equal: Any) -> int:
         found = _build_find(self._table, (*equal,), is_bounded=after is not None, backwards=False)
-        query = select(func.count()).select_from(found.with_only_columns(self._table.c[0]).subquery())
-        return self._connection.execute(query, {**equal, "after": after, "limit": maximum}).scalar_one()
+        return self._count(found.with_only_columns(self._table.c[0]), {**equal, "after": after, "limit": maximum})
 
     def put(self, *rows: R, keep_existing: bool = False) -> None:
         """Insert the rows, replacing those with the same keys unless `keep_existing` is true."""
         last: list[Any] = [*{self._get_key(row): row for row in rows}.values()]
         if last:
-            statement, bound = _build_upsert(self._table, self._dialect, keep_existing=keep_existing)
+            statement, bound = _build_batch_upsert(self._table, self._dialect, keep_existing=keep_existing)
             self._connection.execute(statement, bound.bind(last) if bound else [row._asdict() for row in last])
 
     def delete(self, keys: Iterable[Any]) -> None:
@@ -160,16 +161,6 @@ class KeyedTable(Generic[R]):
 @lru_cache
 def _get_key_columns(table: Table) -> _ColumnNames:
     return (*table.primary_key.columns.keys(),)
-
-
-def build_in_condition(table: Table, dialect: str, columns: _ColumnNames) -> tuple[ColumnElement[bool], RowsParameter]:
-    """Return a condition that the columns match one of the bound rows, and the parameter that binds those rows."""
-    bound = RowsParameter(dialect, {name: table.c[name].type for name in columns})
-    if dialect == "postgresql" and len(columns) == 1:  # Avoid a join, which the planner could reorder.
-        column = table.c[columns[0]]
-        return column == any_(bindparam(f"rows_{column.name}", type_=postgresql.ARRAY(column.type))), bound
-    key = tuple_(*table.c[columns]) if len(columns) > 1 else table.c[columns[0]]
-    return key.in_(select(*bound.table.c)), bound
 
 
 def _build_equalities(table: Table, names: Iterable[str]) -> list[ColumnElement[bool]]:
@@ -205,16 +196,12 @@ def _build_select_due(table: Table, equal: _ColumnNames) -> Select[Any]:
 
 
 @lru_cache
-def _build_upsert(table: Table, dialect: str, *, keep_existing: bool) -> tuple[Executable, RowsParameter | None]:
-    insert: Any = sqlite.insert(table)
-    bound, keys = None, _get_key_columns(table)
-    if dialect == "postgresql":
-        bound = RowsParameter(dialect, {column.name: column.type for column in table.c})
-        insert = postgresql.insert(table).from_select([*table.c], select(bound.table))
-    others = {column.name: column for column in insert.excluded if column.name not in keys}
-    if keep_existing or not others:
-        return insert.on_conflict_do_nothing(), bound
-    return insert.on_conflict_do_update(index_elements=keys, set_=others), bound
+def _build_batch_upsert(table: Table, dialect: str, *, keep_existing: bool) -> tuple[Executable, RowsParameter | None]:
+    upsert = build_upsert(table, dialect, keep_existing=keep_existing)
+    if dialect != "postgresql":
+        return upsert, None
+    bound = RowsParameter(dialect, {column.name: column.type for column in table.c})
+    return upsert.from_select([*table.c], select(bound.table)), bound
 
 
 _PAGE_CHARACTERS = 1_000_000
@@ -229,6 +216,7 @@ _SELECT_NEXT_DUE = select(
     select(func.min(inbox_items.c.id)).scalar_subquery(),
     *(select(func.min(table.c.due_at)).where(table.c.due_at.is_not(None)).scalar_subquery() for table in _TIMED_TABLES),
 )
+_SELECT_WAKEUPS = select(wakeups)
 _RESTART_REQUESTED = exists().where(
     run_commands.c.shard == runs.c.shard,
     run_commands.c.run == runs.c.id,
@@ -247,7 +235,7 @@ _SELECT_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]
 )
 
 
-class EventQueries:
+class EventQueries(Queries):
     """The event processor's tables, and the queries that need more than a lookup by key."""
 
     inbox_items: KeyedTable[InboxItemRow]
@@ -267,9 +255,6 @@ class EventQueries:
     cache_stats: KeyedTable[CacheStatsRow]
     circuits: KeyedTable[Circuit]
     subscriptions: KeyedTable[SubscriptionRow]
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection, self._dialect = connection, connection.dialect.name
 
     if not TYPE_CHECKING:  # Type checkers would otherwise accept any attribute name.
 
@@ -302,10 +287,10 @@ class EventQueries:
     def list_wakeups(
         self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[WakeupRow]:
-        query = _build_select_wakeups(to_shard_tuple(shards))
+        query = build_select_queued(_SELECT_WAKEUPS, wakeups, to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(is_not_excluded(wakeups.c.run, exclude))
-        return [*self.wakeups.read(query, {"limit": limit})]
+        return self._fetch_all(WakeupRow, query, {"limit": limit})
 
     def list_entries(
         self, topic: str, after: int, limit: int, key: str | None = None
@@ -347,7 +332,7 @@ class EventQueries:
 
     def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
         """Return the highest urgency of the waits for each recipient, including the urgency that their runs inherit."""
-        condition, bound = build_in_texts_condition(self._connection, interests.c.key, recipients)
+        condition = self._is_in(interests.c.key, recipients)
         waiters = interests.join(waits, waits.c.name == interests.c.wait)
         query = select(interests.c.key, *_aggregate_urgency(waits), *_aggregate_urgency(inherited_urgencies)).group_by(
             interests.c.key
@@ -357,7 +342,7 @@ class EventQueries:
         )
         return {
             row[0]: combine_urgencies(Urgency(*urgency) for urgency in (row[1:4], row[4:]) if urgency[0] is not None)
-            for row in self._connection.execute(query.where(interests.c.topic == INHERITANCE_TOPIC, condition), bound)
+            for row in self._connection.execute(query.where(interests.c.topic == INHERITANCE_TOPIC, condition))
         }
 
     def list_runs_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[TimedRun]:
@@ -368,12 +353,10 @@ class EventQueries:
         return self._list_runs(schedule, start, end, limit)
 
     def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[TimedRun]:
-        condition, bound = build_in_texts_condition(self._connection, runs.c.id, ids)
-        query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_RUN_COLUMNS).where(condition)
-        found = [*map(TimedRun._make, self._connection.execute(query, bound))]
+        query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_RUN_COLUMNS)
+        found = self._fetch_all(TimedRun, query.where(self._is_in(runs.c.id, ids)))
         if left := {*ids} - {run.run for run in found}:
-            condition, bound = build_in_texts_condition(self._connection, run_outcomes.c.run, left)
-            found += (TimedRun(*row) for row in self._connection.execute(_SELECT_OUTCOMES.where(condition), bound))
+            found += self._fetch_all(TimedRun, _SELECT_OUTCOMES.where(self._is_in(run_outcomes.c.run, left)))
         return found
 
     def list_latest_runs(
@@ -400,13 +383,13 @@ class EventQueries:
         for time, *only in ([runs.c.logical_time], [runs.c.accepted_at, runs.c.logical_time.is_(None)]):
             query = select(time, *_RUN_COLUMNS).where(*conditions, *only, time >= start, time < end)
             query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
-            found += map(TimedRun._make, self._connection.execute(query))
+            found += self._fetch_all(TimedRun, query)
         # Read the outcomes second, so that a run archived in between is seen twice instead of being missed.
         at = run_outcomes.c
         query = _SELECT_OUTCOMES.where(at.workflow == schedule, at.time >= start, at.time < end)
         query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))
         query = query.order_by(at.time.desc(), build_creation_key(at.run).desc()).limit(limit)
-        found += (TimedRun(*row) for row in self._connection.execute(query))
+        found += self._fetch_all(TimedRun, query)
         return sorted({run.run: run for run in found}.values(), key=TimedRun.get_sort_key, reverse=True)[:limit]
 
 
@@ -415,18 +398,8 @@ def _aggregate_urgency(table: Table) -> list[ColumnElement[Any]]:
 
 
 @lru_cache
-def _build_select_wakeups(shards: tuple[int, ...]) -> Select[Any]:
-    return (
-        select(wakeups)
-        .where(build_shard_condition(wakeups.c.shard, shards))
-        .order_by(wakeups.c.id)
-        .limit(LIMIT_PARAMETER)
-    )
-
-
-@lru_cache
 def _build_select_lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
-    conditions = table.c[0] > bindparam("after"), *(table.c[name] == bindparam(name) for name in equal)
+    conditions = table.c[0] > bindparam("after"), *_build_equalities(table, equal)
     return select(func.length(table.c.body)).where(*conditions).order_by(table.c[0]).limit(LIMIT_PARAMETER)
 
 

@@ -8,9 +8,9 @@ from datetime import datetime
 from functools import cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindparam, delete, func, insert, select, text
+from sqlalchemy import ColumnElement, Insert, Row, TextClause, bindparam, delete, func, insert, select, text
 
-from warrener.db.queries.base import RowsParameter, build_in_texts_condition
+from warrener.db.queries.base import Queries, RowsParameter
 from warrener.db.rows.limits import (
     LimitedTaskCount,
     LimitHolder,
@@ -27,7 +27,6 @@ from warrener.db.tables import (
     TASK_SORT_COLUMNS,
     buckets,
     holds,
-    installation,
     limit_allocations,
     limits,
     retained_limits,
@@ -39,19 +38,14 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 
 _HAS_LIMITS = tasks.c.scheduling_key.contains(LIMITS_SEPARATOR)
 _SELECT_LIMITS = select(limits).order_by(limits.c.name)
-_LOCK_LIMITS = select(installation).with_for_update()
 _DELETE_OTHER_ALLOCATIONS = delete(limit_allocations).where(
     limit_allocations.c.scheduler.not_in(bindparam("remaining", expanding=True))
 )
 _SELECT_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
-_ALLOCATION_COLUMNS = tuple(limit_allocations.c[name] for name in LimitAllocation._fields)
 
 
-class LimitQueries:
+class LimitQueries(Queries):
     """Queries for the installation's limits."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def list_all(self) -> Sequence[LimitRow]:
         """Return all limits, sorted by name."""
@@ -70,7 +64,7 @@ class LimitQueries:
 
     def remove(self, name: str) -> bool:
         """Delete a limit, and return whether it existed."""
-        return bool(self._connection.execute(delete(limits).where(limits.c.name == name)).rowcount)
+        return bool(self._delete(limits, limits.c.name == name))
 
     def count_limited_tasks(self) -> Sequence[LimitedTaskCount]:
         """Count the in-flight and the ready tasks that are subject to limits, by ready queue."""
@@ -101,40 +95,32 @@ class LimitQueries:
         since = tasks.c.dispatched_at if in_flight else tasks.c.ready_at
         order = (since,) if in_flight else map(text, TASK_SORT_COLUMNS)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
-        condition, bound = build_in_texts_condition(
-            self._connection, tasks.c.scheduling_key, [*map(encode_scheduling_key, keys)]
-        )
-        rows = self._connection.execute(query.where(condition).order_by(*order).limit(limit), bound)
-        return [LimitHolder(*row) for row in rows]
+        query = query.where(self._is_in(tasks.c.scheduling_key, map(encode_scheduling_key, keys)))
+        return self._fetch_all(LimitHolder, query.order_by(*order).limit(limit))
 
     def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
         """Return the limits retained by tasks in the given shards, or in all shards, oldest first."""
         conditions = () if shards is None else (retained_limits.c.shard.in_(sorted(shards)),)
         query = select(retained_limits).where(*conditions).order_by(retained_limits.c.at)
-        return [RetainedLimitRow(*row) for row in self._connection.execute(query)]
+        return self._fetch_all(RetainedLimitRow, query)
 
     def list_holds(self) -> Sequence[LimitHoldRow]:
         """Return all holds, oldest first. Schedulers delete expired holds."""
-        return [LimitHoldRow(*row) for row in self._connection.execute(_SELECT_HOLDS)]
+        return self._fetch_all(LimitHoldRow, _SELECT_HOLDS)
 
     def add_hold(self, hold: LimitHoldRow) -> None:
         self._connection.execute(insert(holds), hold._asdict())
 
     def release_hold(self, hold_id: str) -> None:
-        self._connection.execute(delete(holds).where(holds.c.id == hold_id))
+        self._delete(holds, holds.c.id == hold_id)
 
     def get_buckets(self, names: Collection[str]) -> Mapping[str, TokenBucketRow]:
         """Return the token buckets of these limits, by name. A missing bucket is full."""
-        condition, bound = build_in_texts_condition(self._connection, buckets.c.name, names)
-        return {
-            row.name: TokenBucketRow(*row) for row in self._connection.execute(select(buckets).where(condition), bound)
-        }
+        rows = self._fetch_all(TokenBucketRow, select(buckets).where(self._is_in(buckets.c.name, names)))
+        return {row.name: row for row in rows}
 
     def save_buckets(self, rows: Sequence[TokenBucketRow], /) -> None:
-        if rows:
-            condition, bound = build_in_texts_condition(self._connection, buckets.c.name, [row.name for row in rows])
-            self._connection.execute(delete(buckets).where(condition), bound)
-            self._connection.execute(insert(buckets), [row._asdict() for row in rows])
+        self._upsert(buckets, [row._asdict() for row in rows])
 
     def list_share_usage(
         self, since: datetime | None = None, *, exclude_scheduler: str = ""
@@ -143,24 +129,23 @@ class LimitQueries:
         query = select(share_usage).where(
             share_usage.c.scheduler != exclude_scheduler, *(() if since is None else (share_usage.c.at >= since,))
         )
-        return [ShareUsageRow(*row) for row in self._connection.execute(query)]
+        return self._fetch_all(ShareUsageRow, query)
 
     def purge(self, now: datetime, usage_before: datetime) -> None:
         """Delete full token buckets, and fair-share usage that was last written before `usage_before`."""
         self.lock()
-        self._connection.execute(delete(buckets).where(buckets.c.full_at < now))
-        self._connection.execute(delete(share_usage).where(share_usage.c.at < usage_before))
+        self._delete(buckets, buckets.c.full_at < now)
+        self._delete(share_usage, share_usage.c.at < usage_before)
 
     def lock(self) -> None:
         """Acquire the lock on limit allocations, and hold it until this transaction commits."""
-        self._connection.execute(_LOCK_LIMITS)  # SQLite needs no lock, because it has only one writer.
+        self._lock_installation()
 
     def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
         """Return the allocations of these limits, by limit name and scheduler."""
         found: dict[str, dict[str, LimitAllocation]] = defaultdict(dict)
-        condition, bound = build_in_texts_condition(self._connection, limit_allocations.c.name, names)
-        query = select(limit_allocations.c.name, limit_allocations.c.scheduler, *_ALLOCATION_COLUMNS).where(condition)
-        for name, scheduler, *allocation in self._connection.execute(query, bound):
+        query = select(limit_allocations).where(self._is_in(limit_allocations.c.name, names))
+        for name, scheduler, *allocation in self._connection.execute(query):
             found[name][scheduler] = LimitAllocation(*allocation)
         return found
 
@@ -168,16 +153,14 @@ class LimitQueries:
         """Replace a scheduler's allocations of the given limits. An empty allocation is deleted."""
         if not allocations:
             return
-        condition, bound = build_in_texts_condition(self._connection, limit_allocations.c.name, allocations)
-        self._connection.execute(
-            delete(limit_allocations).where(limit_allocations.c.scheduler == scheduler, condition), bound
-        )
+        is_given = self._is_in(limit_allocations.c.name, allocations)
+        self._delete(limit_allocations, limit_allocations.c.scheduler == scheduler, is_given)
         if rows := [
             (name, scheduler, *allocation)
             for name, allocation in sorted(allocations.items())
             if allocation.size or allocation.wanted
         ]:
-            statement, new = _build_allocation_insert(self._connection.dialect.name)
+            statement, new = _build_allocation_insert(self._dialect)
             self._connection.execute(statement, new.bind(rows))
 
     def delete_other_allocations(self, schedulers: Collection[str]) -> None:
@@ -186,13 +169,13 @@ class LimitQueries:
 
     def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
         """Return a scheduler's allocations, by limit name."""
-        query = select(limit_allocations.c.name, *_ALLOCATION_COLUMNS).where(limit_allocations.c.scheduler == scheduler)
-        return {name: LimitAllocation(*allocation) for name, *allocation in self._connection.execute(query)}
+        query = select(limit_allocations).where(limit_allocations.c.scheduler == scheduler)
+        return {name: LimitAllocation(*allocation) for name, _, *allocation in self._connection.execute(query)}
 
 
 @cache
 def _build_allocation_insert(dialect: str) -> tuple[Insert, RowsParameter]:
-    columns = (limit_allocations.c.name, limit_allocations.c.scheduler, *_ALLOCATION_COLUMNS)
+    columns = [*limit_allocations.c]
     new = RowsParameter(dialect, {column.name: column.type for column in columns})
     return insert(limit_allocations).from_select(columns, select(*new.table.c)), new
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from functools import lru_cache
 
-from sqlalchemy import Connection, Integer, Text, and_, exists, func, select
+from sqlalchemy import and_, exists, func, select
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import TaskState
-from warrener.db.queries.base import RowsParameter
+from warrener.db.queries.base import Queries, build_task_refs_parameter
 from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.tables import IS_OPEN, items, maps, tasks
 
@@ -19,27 +18,21 @@ IS_REPLACED = (
 """The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
 
 
-class MapQueries:
+class MapQueries(Queries):
     """Queries for maps and their items."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def list_open(self, shards: Collection[int]) -> Sequence[MapRow]:
         """Return the maps in these shards whose items are still in progress."""
         query = select(maps).where(IS_OPEN, maps.c.shard.in_(sorted(shards)))
-        return [MapRow(**row) for row in self._connection.execute(query).mappings()]
+        return self._fetch_all(MapRow, query)
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]:
         if not refs:
             return {}
-        bound = _build_task_refs_parameter(
-            self._connection.dialect.name
-        )  # A run can have more tasks than a statement can have parameters.
+        bound = build_task_refs_parameter(self._dialect)
         key = bound.table.c
         query = select(maps).join(bound.table, and_(maps.c.run == key.run, maps.c.n == key.n))
-        rows = [MapRow(**row) for row in self._connection.execute(query, bound.bind(refs)).mappings()]
-        return {row.ref: row for row in rows}
+        return {row.ref: row for row in self._fetch_all(MapRow, query, bound.bind(refs))}
 
     def get_last_task_number(self, run: RunId) -> int:
         """Return the highest task number in a run, including the numbers reserved for map items."""
@@ -50,8 +43,7 @@ class MapQueries:
     def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemsRow | None:
         """Return the chunk that contains the item with the given index."""
         query = select(items).where(items.c.run == ref.run, items.c.n == ref.n, items.c.first <= index)
-        row = self._connection.execute(query.order_by(items.c.first.desc()).limit(1)).mappings().one_or_none()
-        return None if row is None else MapItemsRow(**row)
+        return self._fetch_first(MapItemsRow, query.order_by(items.c.first.desc()))
 
     def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
         """Return the index of the first item of each chunk."""
@@ -84,8 +76,3 @@ class MapQueries:
             if state is not None:
                 counts[state] = number
         return found
-
-
-@lru_cache
-def _build_task_refs_parameter(dialect: str) -> RowsParameter:
-    return RowsParameter(dialect, {"run": Text(), "n": Integer()})

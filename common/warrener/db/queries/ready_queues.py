@@ -17,8 +17,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from functools import lru_cache
 
-from sqlalchemy import BigInteger, ColumnElement, Integer, Text, TextClause, TextualSelect, bindparam, text
+from sqlalchemy import BigInteger, ColumnElement, Text, TextClause, TextualSelect, bindparam, text
 
+from warrener.db.queries.base import LIMIT_PARAMETER
 from warrener.db.tables import AGEING_EXPRESSION, TASK_SORT_COLUMNS, to_microseconds
 from warrener.scheduling.ordering import AGEING_INTERVAL, BOTTOM_LEVEL, MAX_AGEING_LEVELS, TaskSortKey
 
@@ -44,7 +45,7 @@ def build_select_first_ready(
     """Return a query for the first `:limit` tasks of the ready queue `:key`, in dispatch order."""
     merge = _build_postgresql_merge if dialect == "postgresql" else _build_sqlite_merge
     query = text(merge(shards, [column.name for column in columns]))
-    return query.bindparams(bindparam("key", type_=Text()), bindparam("limit", type_=Integer())).columns(*columns)
+    return query.bindparams(bindparam("key", type_=Text()), LIMIT_PARAMETER).columns(*columns)
 
 
 def _build_postgresql_merge(shards: Sequence[int], names: Sequence[str]) -> str:
@@ -117,7 +118,7 @@ def build_age_priorities(dialect: str, shards: tuple[int, ...]) -> TextClause:
     # immature.
     condition = f"ctid = ANY(ARRAY({due}))" if dialect == "postgresql" else f"rowid IN ({due})"
     query = text(f"UPDATE tasks SET level = level - 1 WHERE {condition} RETURNING scheduling_key")
-    return query.bindparams(bindparam("before", type_=BigInteger()), bindparam("limit", type_=Integer()))
+    return query.bindparams(bindparam("before", type_=BigInteger()), LIMIT_PARAMETER)
 
 
 def compute_ageing_cutoff(now: datetime) -> int:

@@ -4,32 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import (
-    Column,
-    ColumnElement,
-    Connection,
-    Table,
-    and_,
-    bindparam,
-    delete,
-    exists,
-    func,
-    select,
-    text,
-    tuple_,
-    update,
-)
-from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy import Column, ColumnElement, Table, and_, bindparam, delete, exists, select, text, update
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import RunId, RunKey, get_run_shard
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.db.queries.base import RowsParameter, build_in_texts_condition
+from warrener.db.queries.base import Queries, build_in_condition, build_upsert
 from warrener.db.queries.commands import has_pending_command
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.schedules import build_schedule_name
@@ -104,11 +88,8 @@ _INACTIVE_VALUES: Mapping[str, Mapping[str, Any]] = {
 """The values that keep a scheduler from acting on the rows of a finished run."""
 
 
-class RetentionQueries:
+class RetentionQueries(Queries):
     """Queries that archive, delete and restore the rows of finished runs."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ArchiveRow]:
         """Return about `limit` rows of a shard's runs that finished before the given time, earliest first.
@@ -151,15 +132,13 @@ class RetentionQueries:
         for name, table in _TABLES.items():
             keys = [_get_primary_key(table, row) for row in rows if row.table == name and row.run in finished]
             if keys:
-                found, bound = _build_key_condition(table, self._connection.dialect.name)
+                found, bound = build_in_condition(table, self._dialect, (*table.primary_key.columns.keys(),))
                 self._connection.execute(delete(table).where(found), bound.bind(keys))
 
     def _update_occurrences(self, run_ids: Collection[RunId]) -> None:
         """Copy the runs' final states to their occurrences, because a run window can outlast the retention period."""
-        condition, bound = build_in_texts_condition(self._connection, runs.c.id, run_ids)
-        query = select(
-            runs.c.id, runs.c.project, runs.c.workflow, runs.c.logical_time, runs.c.state, runs.c.finished_at
-        )
+        condition = self._is_in(runs.c.id, run_ids)
+        query = select(*runs.c["id", "project", "workflow", "logical_time", "state", "finished_at"])
         updates = [
             {
                 "name": build_schedule_name(project, name),
@@ -168,7 +147,7 @@ class RetentionQueries:
                 "run_state": state,
                 "run_finished_at": end,
             }
-            for run, project, name, time, state, end in self._connection.execute(query.where(condition), bound)
+            for run, project, name, time, state, end in self._connection.execute(query.where(condition))
             if time is not None
         ]
         if updates:
@@ -176,20 +155,15 @@ class RetentionQueries:
 
     def _save_outcomes(self, run_ids: Collection[RunId]) -> None:
         """Record the runs' outcomes, so that tasks that await these runs behave the same after they are deleted."""
-        condition, bound = build_in_texts_condition(self._connection, runs.c.id, run_ids)
+        condition = self._is_in(runs.c.id, run_ids)
         rows = [
             {
                 "run": run.id, "workflow": build_schedule_name(run.project, run.workflow), "state": run.state,
                 "time": run.logical_time or run.accepted_at, "finished_at": run.finished_at,
             }
-            for run in self._connection.execute(select(runs).where(condition, runs.c.parent.is_(None)), bound)
+            for run in self._connection.execute(select(runs).where(condition, runs.c.parent.is_(None)))
         ]  # fmt: skip
-        if not rows:
-            return
-        condition, bound = build_in_texts_condition(self._connection, run_outcomes.c.run, run_ids)
-        # A restored run can be deleted a second time.
-        self._connection.execute(delete(run_outcomes).where(condition), bound)
-        self._connection.execute(run_outcomes.insert(), rows)
+        self._upsert(run_outcomes, rows)  # A restored run can be deleted a second time.
         for workflow in sorted({row["workflow"] for row in rows}):
             self._trim_outcomes(workflow)
 
@@ -200,7 +174,7 @@ class RetentionQueries:
         if (last := self._connection.execute(newest_first.offset(MAX_OUTCOMES).limit(1)).first()) is not None:
             self._connection.execute(update(run_outcomes).where(at.run == last.run).values(state=None))
             older = at.workflow == workflow, at.time <= last.time, (at.time < last.time) | (at.run < last.run)
-            self._connection.execute(delete(run_outcomes).where(*older))
+            self._delete(run_outcomes, *older)
 
     def list_unused_definitions(self, limit: int) -> Sequence[str]:
         """Return the digests of definitions that no run uses. This scans all runs, so call it infrequently."""
@@ -209,12 +183,12 @@ class RetentionQueries:
 
     def delete_definitions(self, digests: Sequence[str]) -> int:
         """Delete those of the definitions that are still unused, and return their number. This blocks new runs."""
-        if self._connection.dialect.name == "postgresql":
+        if self._dialect == "postgresql":
             # A process that adds a run writes its definition first. The lock waits until all such transactions have
             # committed.
             self._connection.execute(text(f"LOCK TABLE {workflows.name} IN SHARE ROW EXCLUSIVE MODE"))
-        condition, bound = build_in_texts_condition(self._connection, workflows.c.digest, digests)
-        return self._connection.execute(delete(workflows).where(condition, _IS_UNUSED_DEFINITION), bound).rowcount
+        condition = self._is_in(workflows.c.digest, digests)
+        return self._delete(workflows, condition, _IS_UNUSED_DEFINITION)
 
     def restore_run(self, run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime) -> bool:
         """Insert the archived rows of a finished run, and return whether any of them were missing from the database.
@@ -238,7 +212,7 @@ class RetentionQueries:
             if self._count_tasks(run) == run_row["tasks"]:
                 return False  # Tasks are deleted first, so no rows are missing.
         written = 0
-        for table in (workflows, *_RUN_CHILD_TABLES, runs):
+        for table in _ARCHIVED_TABLES.values():
             bound = by_table[table.name]
             if table in (stale_reports, audit_entries):  # The database assigns new IDs to these rows.
                 bound = [] if known else [{name: row[name] for name in row if name != "id"} for row in bound]
@@ -249,7 +223,7 @@ class RetentionQueries:
         return written > 0
 
     def _count_tasks(self, run: RunId) -> int:
-        return self._connection.scalar(select(func.count()).select_from(tasks).where(tasks.c.run == run)) or 0
+        return self._count(select(tasks.c.n).where(tasks.c.run == run))
 
     def _validate_archived_run(
         self, run: RunId, run_row: Mapping[str, Any], task_rows: Sequence[Mapping[str, Any]]
@@ -276,9 +250,8 @@ class RetentionQueries:
             raise InvalidRequestError(
                 f"run {run} claims to be part of run {run_row['parent']}, which has a different owner or project"
             )
-        if (
-            parent is not None and parent["state"] not in FINAL_RUN_STATES
-        ):  # The parent's task would take its result from this run.
+        # The parent's task would take its result from this run.
+        if parent is not None and parent["state"] not in FINAL_RUN_STATES:
             raise InvalidRequestError(
                 f"run {run} is part of run {run_row['parent']}; import it after that run has finished"
             )
@@ -289,19 +262,22 @@ class RetentionQueries:
 
     def _insert(self, table: Table, rows: Sequence[Mapping[str, Any]]) -> int:
         """Insert those of the rows that do not exist yet, and return their number."""
-        insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        return sum(self._connection.execute(insert(table).on_conflict_do_nothing(), row).rowcount for row in rows)
+        statement = build_upsert(table, self._dialect, keep_existing=True)
+        return sum(self._connection.execute(statement, row).rowcount for row in rows)
 
     def purge_diagnostics(self, before: datetime, limit: int) -> int:
         """Delete old stale reports, dead letters, alerts and notifications, and return their number."""
         deleted = 0
-        for table in (stale_reports, dead_letters):
+        for table, is_old in (
+            (stale_reports, stale_reports.c.at < before),
+            (dead_letters, dead_letters.c.at < before),
+            (alerts, alerts.c.at < before),  # This includes unprocessed alerts.
+            (notifications, (notifications.c.opened_at < before) & notifications.c.ended_at.is_not(None)),
+        ):
             # IDs increase over time, so checking the lowest ones is enough and no index on the timestamp is needed.
             oldest = select(table.c.id).order_by(table.c.id).limit(limit).subquery()
-            old = delete(table).where(table.c.id.in_(select(oldest.c.id)), table.c.at < before)
-            deleted += self._connection.execute(old).rowcount
-        deleted += self._purge_alerts(before, limit)
-        if self._connection.dialect.name == "sqlite":
+            deleted += self._delete(table, table.c.id.in_(select(oldest.c.id)), is_old)
+        if self._dialect == "sqlite":
             self._vacuum_incrementally()
         return deleted
 
@@ -313,28 +289,17 @@ class RetentionQueries:
             # one page.
             self._connection.exec_driver_sql("PRAGMA incremental_vacuum(1)")
 
-    def _purge_alerts(self, before: datetime, limit: int) -> int:
-        """Delete old alerts, including unprocessed ones, and old notifications that are finished."""
-        deleted = 0
-        for table, old in (
-            (alerts, alerts.c.at < before),
-            (notifications, (notifications.c.opened_at < before) & notifications.c.ended_at.is_not(None)),
-        ):
-            oldest = select(table.c.id).order_by(table.c.id).limit(limit).subquery()
-            deleted += self._connection.execute(delete(table).where(table.c.id.in_(select(oldest.c.id)), old)).rowcount
-        return deleted
-
     def _read_rows(
         self, table: Table, run_column: ColumnElement[Any], finish_times: dict[str, datetime], limit: int
     ) -> list[ArchiveRow]:
         if not finish_times:
             return []
-        found, bound = build_in_texts_condition(self._connection, run_column, finish_times)
+        found = self._is_in(run_column, finish_times)
         query = select(table).where(found).order_by(*table.primary_key.columns).limit(limit)
         column_name = str(run_column.key)
         return [
             ArchiveRow(table.name, RunId(row[column_name]), finish_times[row[column_name]], _serialize_row(table, row))
-            for row in self._connection.execute(query, bound).mappings()
+            for row in self._connection.execute(query).mappings()
         ]
 
     def _read_definitions(self, finish_times: dict[str, datetime]) -> list[ArchiveRow]:
@@ -343,8 +308,8 @@ class RetentionQueries:
             return []
         query = select(runs.c.id.label("run"), workflows).join(workflows, workflows.c.digest == runs.c.digest)
         found: dict[str, ArchiveRow] = {}
-        condition, bound = build_in_texts_condition(self._connection, runs.c.id, finish_times)
-        for row in self._connection.execute(query.where(condition), bound).mappings():
+        condition = self._is_in(runs.c.id, finish_times)
+        for row in self._connection.execute(query.where(condition)).mappings():
             fields = _serialize_row(workflows, row)
             found.setdefault(
                 row["digest"], ArchiveRow(workflows.name, RunId(row["run"]), finish_times[row["run"]], fields)
@@ -353,11 +318,11 @@ class RetentionQueries:
 
     def _lock_finished_runs(self, ids: Collection[RunId], before: datetime) -> set[str]:
         """Return the runs that have not been retried in the meantime, and lock them until the commit."""
-        condition, bound = build_in_texts_condition(self._connection, runs.c.id, ids)
+        condition = self._is_in(runs.c.id, ids)
         query = select(runs.c.id).where(
             condition, runs.c.finished_at < before, _is_not_recently_restored(before), ~has_pending_command()
         )
-        return set(self._connection.scalars(query.order_by(runs.c.id).with_for_update(of=runs), bound))
+        return set(self._connection.scalars(query.order_by(runs.c.id).with_for_update(of=runs)))
 
 
 def _is_not_recently_restored(before: datetime) -> ColumnElement[bool]:
@@ -371,7 +336,7 @@ def _group_by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, 
     Raises:
         InvalidRequestError: If the rows are corrupt, incomplete, or belong to another run.
     """
-    found: dict[str, list[dict[str, Any]]] = {table.name: [] for table in (workflows, *_RUN_CHILD_TABLES, runs)}
+    found: dict[str, list[dict[str, Any]]] = {name: [] for name in _ARCHIVED_TABLES}
     for row in rows:
         if (table := _ARCHIVED_TABLES.get(str(row.get("table")))) is None:
             raise InvalidRequestError(
@@ -412,7 +377,7 @@ def _parse_value(column: Column[Any], value: Any) -> Any:
     if column is tasks.c.changed:
         return None  # The change number may come from another database, and be ahead of this one's counter.
     if value is None:
-        if not column.nullable and not column.autoincrement:
+        if not column.nullable and column.autoincrement is not True:
             raise ValueError(f"{column.name} is missing")
         return None
     if not isinstance(column.type, Timestamp):
@@ -438,12 +403,3 @@ def _serialize_row(table: Table, row: Any) -> dict[str, Any]:
 
 def _get_primary_key(table: Table, row: ArchiveRow) -> tuple[Any, ...]:
     return tuple(row.fields[column.name] for column in table.primary_key.columns)
-
-
-@lru_cache
-def _build_key_condition(table: Table, dialect: str) -> tuple[ColumnElement[bool], RowsParameter]:
-    """Return a condition that a row has one of the bound primary keys, and the parameter that binds them."""
-    columns = list(table.primary_key.columns)
-    bound = RowsParameter(dialect, {column.name: column.type for column in columns})
-    keys = select(*(bound.table.c[column.name] for column in columns))
-    return (columns[0] if len(columns) == 1 else tuple_(*columns)).in_(keys), bound

@@ -14,23 +14,18 @@ import hashlib
 import json
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import fields
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
 from sqlalchemy import (
     ColumnElement,
-    Connection,
     Executable,
-    Integer,
-    Row,
     Select,
     Text,
     and_,
     bindparam,
     case,
-    delete,
     exists,
     func,
     or_,
@@ -38,17 +33,24 @@ from sqlalchemy import (
     union_all,
     update,
 )
-from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.ids import RunId, RunKey, TaskRef, get_creation_key
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
 from warrener.core.sites import SiteLocation
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, WaitType
-from warrener.db.queries.base import RowsParameter, build_text_parameter
+from warrener.db.queries.base import (
+    LIMIT_PARAMETER,
+    Queries,
+    RowsParameter,
+    build_insert,
+    build_shard_condition,
+    build_text_parameter,
+    build_upsert,
+    to_shard_tuple,
+)
 from warrener.db.queries.commands import has_pending_command
 from warrener.db.queries.maps import IS_REPLACED
-from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.runs import AnnotationRow, CodePackageRow, RunExclusion, RunFilter, RunRow
 from warrener.db.tables import (
     IS_ACCEPTED,
@@ -57,6 +59,7 @@ from warrener.db.tables import (
     IS_TAG,
     attempts,
     build_creation_key,
+    get_field_names,
     package_chunks,
     packages,
     run_annotations,
@@ -115,14 +118,14 @@ def _iter_json_fragments(name: str, value: str) -> Iterator[str]:
             yield f"{dump_json(name)}:{form}{end}"
 
 
-_COLUMN_NAMES = tuple(field.name for field in fields(RunRow) if field.init)
+_COLUMN_NAMES = get_field_names(RunRow)
 _COLUMNS = tuple(runs.c[name] for name in _COLUMN_NAMES)
 _SELECT_BY_CONCURRENCY_KEY = [
     select(*_COLUMNS)
     .where(IS_CONCURRENT, runs.c.concurrency == bindparam("key"), runs.c.blocked == blocked)
     .where(runs.c.not_before.is_(None), runs.c.waits_for.is_(None))
     .order_by(*([runs.c.queue_priority.desc()] if blocked else []), runs.c.accepted_at, runs.c.id)
-    .limit(bindparam("limit", type_=Integer()))
+    .limit(LIMIT_PARAMETER)
     for blocked in (False, True, None)
 ]
 _HAS_STARTED = select(
@@ -138,25 +141,21 @@ _MAX_DEFINITION_BATCH_BYTES = 8 * 1024 * 1024
 """The maximum total size of the definitions loaded with one batch of accepted runs, not counting the last one."""
 
 
-class RunQueries:
+class RunQueries(Queries):
     """Queries for runs and workflow definitions."""
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-
     def get_definition(self, digest: str) -> str | None:
-        found: str | None = self._connection.scalar(select(workflows.c.definition).where(workflows.c.digest == digest))
-        return found
+        return self._connection.scalar(select(workflows.c.definition).where(workflows.c.digest == digest))
 
     def get_short_definitions(self, digests: Collection[str]) -> dict[str, str]:
         """Return those of the definitions that are at most a few thousand characters long, by digest."""
-        query, bound = _build_select_by_digests(self._connection.dialect.name)
-        return {row[0]: row[1] for row in self._connection.execute(query, bound.bind((digest,) for digest in digests))}
+        query, bound = _build_select_by_digests(self._dialect)
+        return self._fetch_dict(query, bound.bind_values(digests))
 
     def get_by_keys(self, keys: Collection[RunKey]) -> dict[RunKey, RunRow]:
         """Return the existing runs with these idempotency keys."""
-        query, bound = _build_select_by_keys(self._connection.dialect.name)
-        rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind(keys))]
+        query, bound = _build_select_by_keys(self._dialect)
+        rows = self._fetch_all(_to_run_row, query, bound.bind(keys))
         return {run.run_key: run for run in rows}
 
     def list_accepted(
@@ -166,11 +165,9 @@ class RunQueries:
 
         A long definition is returned as `None`. The list is shorter than `limit` if the definitions are large in total.
         """
-        query = _build_select_accepted(
-            self._connection.dialect.name, to_shard_tuple(shards), excludes=exclude is not None
-        )
+        query = _build_select_accepted(self._dialect, to_shard_tuple(shards), excludes=exclude is not None)
         rows = self._connection.execute(query, {"limit": limit, **({} if exclude is None else exclude._asdict())})
-        return [(_to_run_row(row), row.definition) for row in rows]
+        return [(_to_run_row(*row), row.definition) for row in rows]
 
     def list_timers(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
         """Return the earliest `not_before` times and the earliest expiry times up to `by`, each with its run ID."""
@@ -183,8 +180,7 @@ class RunQueries:
 
     def count_accepted(self, maximum: int) -> int:
         """Count the runs in all shards whose tasks have not been created yet, stopping at `maximum`."""
-        some = select(runs.c.shard).where(IS_ACCEPTED).limit(maximum)  # Matches the index `runs_accepted`.
-        return self._connection.scalar(select(func.count()).select_from(some.subquery())) or 0
+        return self._count(select(runs.c.shard).where(IS_ACCEPTED).limit(maximum))  # Matches the index `runs_accepted`.
 
     def list_by_concurrency_key(self, key: str, limit: int) -> Sequence[RunRow]:
         """Return the admitted, blocked and undecided runs that have this `concurrency` key.
@@ -193,7 +189,7 @@ class RunQueries:
         """
         bound = {"key": key, "limit": limit}
         return [
-            _to_run_row(row) for query in _SELECT_BY_CONCURRENCY_KEY for row in self._connection.execute(query, bound)
+            _to_run_row(*row) for query in _SELECT_BY_CONCURRENCY_KEY for row in self._connection.execute(query, bound)
         ]
 
     def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
@@ -201,7 +197,7 @@ class RunQueries:
         query = select(*_COLUMNS).where(
             IS_QUEUED, build_shard_condition(runs.c.shard, to_shard_tuple(shards)), get_creation_key(after) < _CREATED
         )
-        return self._select(query.order_by(_CREATED).limit(limit))
+        return self._fetch_all(_to_run_row, query.order_by(_CREATED).limit(limit))
 
     def is_any_working(self, ids: Collection[RunId]) -> bool:
         """Return whether any of these runs has a task that is in progress, or can start without a further event."""
@@ -218,40 +214,34 @@ class RunQueries:
         """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""
         query = select(runs.c.owner, func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))
         query = query.where(runs.c.waits_for.is_distinct_from("quota"))
-        return {row[0]: row[1] for row in self._connection.execute(query.group_by(runs.c.owner))}
+        return self._fetch_dict(query.group_by(runs.c.owner))
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]:
         if not ids:
             return {}
-        query, bound = _build_select_by_ids(self._connection.dialect.name)
-        rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((run_id,) for run_id in ids))]
+        query, bound = _build_select_by_ids(self._dialect)
+        rows = self._fetch_all(_to_run_row, query, bound.bind_values(ids))
         return {run.id: run for run in rows}
 
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
         """Return whether each of these runs has finished. This costs a third as much as `load`."""
-        bound = build_text_parameter(self._connection.dialect.name)
+        bound = build_text_parameter(self._dialect)
         # A finished run that is paused is being reopened.
         is_over = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
         query = select(runs.c.id, is_over).join(bound.table, runs.c.id == bound.table.c.text)
-        # dict() of rows is untyped
-        return {run: over for run, over in self._connection.execute(query, bound.bind((run_id,) for run_id in ids))}  # noqa: C416
+        return self._fetch_dict(query, bound.bind_values(ids))
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, SiteLocation]:
         """Return the location of each unfinished run in these shards that is pinned to one."""
-        rows = self._connection.execute(
-            select(runs.c.id, runs.c.site, runs.c.site_directory).where(
-                runs.c.shard.in_(sorted(shards)), runs.c.finished_at.is_(None), runs.c.site.is_not(None)
-            )
+        query = select(runs.c.id, runs.c.site, runs.c.site_directory).where(
+            runs.c.shard.in_(sorted(shards)), runs.c.finished_at.is_(None), runs.c.site.is_not(None)
         )
-        return {RunId(run): SiteLocation(site, directory or "") for run, site, directory in rows}
+        return {run: SiteLocation(site, directory or "") for run, site, directory in self._connection.execute(query)}
 
     def get_child(self, ref: TaskRef) -> RunRow | None:
         """Return the latest child run that a task started."""
-        condition = (runs.c.parent == ref.run, runs.c.parent_n == ref.n)
-        row = self._connection.execute(
-            select(*_COLUMNS).where(*condition).order_by(_CREATED.desc()).limit(1)
-        ).one_or_none()
-        return None if row is None else _to_run_row(row)
+        query = select(*_COLUMNS).where(runs.c.parent == ref.run, runs.c.parent_n == ref.n)
+        return self._fetch_first(_to_run_row, query.order_by(_CREATED.desc()))
 
     def list_active_children(self, run: RunId) -> Sequence[RunId]:
         """Return the child runs of a run that are unfinished or have pending commands."""
@@ -268,24 +258,24 @@ class RunQueries:
 
     def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
         """Return up to `limit` runs whose ID starts with the prefix, newest first."""
-        return self._select(
+        return self._fetch_all(
+            _to_run_row,
             select(*_COLUMNS)
             .where(runs.c.id >= prefix.ljust(16, "0"), runs.c.id <= prefix.ljust(16, "z"))
             .order_by(runs.c.id)
-            .limit(limit)
+            .limit(limit),
         )
 
     def get_latest_top_level(self) -> RunRow | None:
         """Return the newest run that is not a child run, or `None` if there is none."""
-        rows = self._select(select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(_CREATED.desc()).limit(1))
-        return rows[0] if rows else None
+        return self._fetch_first(
+            _to_run_row, select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(_CREATED.desc())
+        )
 
     def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
         """Return a run's note, followed by its tags."""
-        rows = self._connection.execute(
-            select(run_annotations).where(run_annotations.c.run == run).order_by(run_annotations.c.n)
-        )
-        return [AnnotationRow(*row) for row in rows]
+        query = select(run_annotations).where(run_annotations.c.run == run)
+        return self._fetch_all(AnnotationRow, query.order_by(run_annotations.c.n))
 
     def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
         """Scan a bounded number of runs, and return the matches and the `before` cursor for the next search.
@@ -296,12 +286,12 @@ class RunQueries:
             rows = self.list(criteria)
             return rows, rows[-1].id if len(rows) == criteria.limit else None
         ids, more = self._list_search_candidates(criteria)
-        bound = build_text_parameter(self._connection.dialect.name)
+        bound = build_text_parameter(self._dialect)
         query = _build_select_filtered(criteria).join(bound.table, runs.c.id == bound.table.c.text)
-        query = query.where(*build_search_conditions(criteria, self._connection.dialect.name))
+        query = query.where(*build_search_conditions(criteria, self._dialect))
         # Sort by the bound IDs. To sort by `runs.id`, PostgreSQL would scan all newer runs.
         query = query.order_by(None).order_by(build_creation_key(bound.table.c.text).desc())
-        rows = [_to_run_row(row) for row in self._connection.execute(query, bound.bind((run_id,) for run_id in ids))]
+        rows = self._fetch_all(_to_run_row, query, bound.bind_values(ids))
         if len(rows) == criteria.limit:
             return rows, rows[-1].id
         return rows, ids[-1] if more else None
@@ -319,10 +309,7 @@ class RunQueries:
         return ids, len(ids) == MAX_SEARCHED_RUNS
 
     def list(self, criteria: RunFilter) -> Sequence[RunRow]:
-        return self._select(_build_select_filtered(criteria))
-
-    def _select(self, query: Select[Any]) -> Sequence[RunRow]:
-        return [_to_run_row(row) for row in self._connection.execute(query)]
+        return self._fetch_all(_to_run_row, _build_select_filtered(criteria))
 
 
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
@@ -339,8 +326,8 @@ def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
     return query
 
 
-def _to_run_row(row: Row[Any]) -> RunRow:
-    run = RunRow(*row[: len(_COLUMN_NAMES)])
+def _to_run_row(*values: Any) -> RunRow:
+    run = RunRow(*values[: len(_COLUMN_NAMES)])
     run.state = _parse_run_state(run)
     if run.previous_state is not None:
         run.previous_state = RunState(run.previous_state) if run.previous_state in FINAL_RUN_STATES else RunState.FAILED
@@ -374,7 +361,7 @@ def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: b
         select(*_COLUMNS)
         .where(IS_ACCEPTED, build_shard_condition(runs.c.shard, shards), *(not_excluded if excludes else ()))
         .order_by(_CREATED)  # Matches the index `runs_accepted`.
-        .limit(bindparam("limit", type_=Integer()))
+        .limit(LIMIT_PARAMETER)
         .subquery()
     )
     length = _get_definition_length(dialect)
@@ -391,7 +378,7 @@ def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: b
 
 @lru_cache
 def _build_select_timers(shards: tuple[int, ...]) -> Executable:
-    condition, limit = build_shard_condition(runs.c.shard, shards), bindparam("limit", type_=Integer())
+    condition, limit = build_shard_condition(runs.c.shard, shards), LIMIT_PARAMETER
     earliest = (
         select(moment, runs.c.id).where(moment <= bindparam("by"), condition).order_by(moment).limit(limit).subquery()
         for moment in (runs.c.not_before, runs.c.expires_at)
@@ -421,22 +408,17 @@ def _build_select_by_keys(dialect: str) -> tuple[Select[Any], RowsParameter]:
     return select(*_COLUMNS).join(bound.table, named), bound
 
 
-class CodePackageQueries:
+class CodePackageQueries(Queries):
     """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def register(self, digest: str, key: str, now: datetime) -> None:
         """Record that a client wants a package to be stored. An existing package keeps its key."""
-        insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        new = insert(packages).values(digest=digest, key=key, chunks="", offered_at=now)
+        new = build_insert(packages, self._dialect).values(digest=digest, key=key, chunks="", offered_at=now)
         self._connection.execute(new.on_conflict_do_update(index_elements=["digest"], set_={"offered_at": now}))
 
     def add_chunk(self, package: str, content: bytes) -> None:
-        insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
         row = {"package": package, "digest": hashlib.sha256(content).hexdigest(), "content": content}
-        self._connection.execute(insert(package_chunks).on_conflict_do_nothing(), row)
+        self._connection.execute(build_upsert(package_chunks, self._dialect, keep_existing=True), row)
 
     def list_chunks(self, package: str) -> Collection[str]:
         """Return the digests of the chunks that have been uploaded."""
@@ -446,8 +428,7 @@ class CodePackageQueries:
         query = select(package_chunks.c.content).where(
             package_chunks.c.package == package, package_chunks.c.digest == digest
         )
-        content: bytes | None = self._connection.scalar(query)
-        return content
+        return self._connection.scalar(query)
 
     def mark_complete(self, digest: str, chunks: Sequence[str]) -> None:
         unfinished = update(packages).where(packages.c.digest == digest, packages.c.chunks == "")
@@ -469,5 +450,5 @@ class CodePackageQueries:
         digest = self._connection.scalar(select(packages.c.digest).where(unused).limit(1).with_for_update())
         if digest is None:
             return 0
-        self._connection.execute(delete(package_chunks).where(package_chunks.c.package == digest))
-        return self._connection.execute(delete(packages).where(packages.c.digest == digest)).rowcount
+        self._delete(package_chunks, package_chunks.c.package == digest)
+        return self._delete(packages, packages.c.digest == digest)

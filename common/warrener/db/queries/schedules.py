@@ -9,18 +9,14 @@ import re
 import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import fields
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
 
 from sqlalchemy import (
-    BigInteger,
     ColumnElement,
-    Connection,
     Executable,
     FromClause,
-    Integer,
     Select,
     Text,
     bindparam,
@@ -37,8 +33,16 @@ from sqlalchemy import (
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.timezones import DAY, SECOND
-from warrener.db.queries.base import RowsParameter, build_text_parameter
-from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
+from warrener.db.queries.base import (
+    LIMIT_PARAMETER,
+    Queries,
+    RowsParameter,
+    build_select_queued,
+    build_shard_condition,
+    build_text_parameter,
+    select_fields,
+    to_shard_tuple,
+)
 from warrener.db.rows.schedules import (
     MANUAL_ORIGIN_PREFIX,
     SCHEDULE_ORIGIN,
@@ -60,12 +64,12 @@ from warrener.db.tables import (
     backfills,
     compacted_occurrences,
     deployed,
+    get_field_names,
     occurrences,
     run_commands,
     runs,
     schedule_refreshes,
     schedules,
-    to_microseconds,
 )
 from warrener.scheduling.timetables.schedule import NEVER_DUE
 
@@ -73,6 +77,9 @@ _DAY_BITMAP_BYTES = DAY // SECOND // 8
 _OCCURRENCE_KEY = ("schedule", "logical_time", "origin")
 _RUN_STATE = func.coalesce(runs.c.state, occurrences.c.run_state)
 _OCCURRENCES_WITH_RUNS = occurrences.outerjoin(runs, runs.c.id == occurrences.c.run)
+_IS_NOT_MANUAL = ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX)
+_HAS_RUN = occurrences.c.run.is_not(None) & _IS_NOT_MANUAL
+"""The condition that the schedule or a backfill started a run for an occurrence."""
 _SELECT_WAITING = (
     select(occurrences)
     .where(occurrences.c.schedule == bindparam("name"), IS_WAITING)
@@ -82,36 +89,30 @@ _SELECT_WAITING = (
 _SELECT_NEWEST_WAITING = _SELECT_WAITING.order_by(None).order_by(occurrences.c.logical_time.desc())
 
 
-class OccurrenceQueries:
+class OccurrenceQueries(Queries):
     """Queries for the history of schedule occurrences."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[OccurrenceRow]:
         """Return the oldest waiting occurrences, or the newest ones if `newest_first` is true."""
-        return self._select_occurrences(
-            _SELECT_NEWEST_WAITING if newest_first else _SELECT_WAITING, name=schedule, limit=limit
-        )
+        query = _SELECT_NEWEST_WAITING if newest_first else _SELECT_WAITING
+        return self._fetch_all(OccurrenceRow, query, {"name": schedule, "limit": limit})
 
     def list_history(self, schedule: str, before: datetime, limit: int) -> Sequence[OccurrenceRow]:
         """Return the latest `limit` occurrences before a time, plus any others that share the last logical time."""
         query = select(occurrences).where(occurrences.c.schedule == schedule, occurrences.c.logical_time < before)
         query = query.order_by(occurrences.c.logical_time.desc(), occurrences.c.at.desc())
-        page = self._select_occurrences(query.limit(limit))
-        return (
-            page
-            if len(page) < limit
-            else self._select_occurrences(query.where(occurrences.c.logical_time >= page[-1].logical_time))
-        )
+        page = self._fetch_all(OccurrenceRow, query.limit(limit))
+        if len(page) < limit:
+            return page
+        return self._fetch_all(OccurrenceRow, query.where(occurrences.c.logical_time >= page[-1].logical_time))
 
     def list_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[OccurrenceRow]:
         """Return the first occurrences with a logical time in `[start, end)`, except manually triggered ones."""
-        conditions = occurrences.c.schedule == schedule, ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX)
+        conditions = occurrences.c.schedule == schedule, _IS_NOT_MANUAL
         query = select(occurrences).where(
             *conditions, occurrences.c.logical_time >= start, occurrences.c.logical_time < end
         )
-        return self._select_occurrences(query.order_by(occurrences.c.logical_time).limit(limit))
+        return self._fetch_all(OccurrenceRow, query.order_by(occurrences.c.logical_time).limit(limit))
 
     def list_compacted_between(
         self, schedule: str, start: datetime, end: datetime, limit: int
@@ -125,10 +126,8 @@ class OccurrenceQueries:
             at.schedule == schedule, at.day >= _truncate_to_day(start.astimezone(UTC)), at.day < end
         )
         for row in self._connection.execute(days.order_by(at.day).limit(limit)).all():
-            started, due = (
-                _decompress_bitmap(row.seconds),
-                _decompress_bitmap(row.seconds) | _decompress_bitmap(row.skipped_seconds),
-            )
+            started = _decompress_bitmap(row.seconds)
+            due = started | _decompress_bitmap(row.skipped_seconds)
             for second in _iter_set_bits(due):
                 if len(found) >= limit:
                     return found
@@ -148,26 +147,18 @@ class OccurrenceQueries:
 
     def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return the given times for which the schedule or a backfill started a run, including compacted history."""
-        bound = RowsParameter(self._connection.dialect.name, {"moment": BigInteger()})
-        moments = select(bound.table.c.moment)
-        conditions = (
-            occurrences.c.schedule == schedule,
-            occurrences.c.run.is_not(None),
-            ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX),
-        )
-        query = select(occurrences.c.logical_time).where(*conditions, occurrences.c.logical_time.in_(moments))
-        found = set(
-            self._connection.scalars(query, bound.bind((to_microseconds(logical_time),) for logical_time in times))
-        )
+        conditions = occurrences.c.schedule == schedule, _HAS_RUN
+        query = select(occurrences.c.logical_time).where(*conditions, self._is_in(occurrences.c.logical_time, times))
+        found = set(self._connection.scalars(query))
         # Read the compacted days second, so that an occurrence compacted in between is seen twice instead of being
         # missed.
         by_day = defaultdict(list)
         for logical_time in times:
             by_day[_truncate_to_day(logical_time)].append(logical_time)
         days = select(compacted_occurrences).where(
-            compacted_occurrences.c.schedule == schedule, compacted_occurrences.c.day.in_(moments)
+            compacted_occurrences.c.schedule == schedule, self._is_in(compacted_occurrences.c.day, by_day)
         )
-        for row in self._connection.execute(days, bound.bind((to_microseconds(day),) for day in by_day)):
+        for row in self._connection.execute(days):
             seconds = _decompress_bitmap(row.seconds)
             found.update(logical_time for logical_time in by_day[row.day] if seconds & _get_second_bit(logical_time))
         return found
@@ -177,19 +168,13 @@ class OccurrenceQueries:
 
         Runs started by the schedule or by a backfill are considered until their occurrences are compacted.
         """
-        bound = RowsParameter(self._connection.dialect.name, {"moment": BigInteger()})
-        conditions = (
-            occurrences.c.schedule == schedule,
-            occurrences.c.run.is_not(None),
-            ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX),
-        )
+        conditions = occurrences.c.schedule == schedule, _HAS_RUN
         is_active = runs.c.id.is_not(None) & runs.c.finished_at.is_(None)
         finished_at = func.coalesce(runs.c.finished_at, occurrences.c.run_finished_at, occurrences.c.at)
         by_end = is_active, finished_at, occurrences.c.run  # Order by end time, because an older run may be retried.
         query = select(occurrences.c.logical_time, _RUN_STATE).select_from(_OCCURRENCES_WITH_RUNS).order_by(*by_end)
-        query = query.where(*conditions, occurrences.c.logical_time.in_(select(bound.table.c.moment)))
-        rows = self._connection.execute(query, bound.bind((to_microseconds(logical_time),) for logical_time in times))
-        latest = {row[0]: row[1] for row in rows}
+        query = query.where(*conditions, self._is_in(occurrences.c.logical_time, times))
+        latest = self._fetch_dict(query)
         return {time for time, state in latest.items() if state in (RunState.FAILED, RunState.CANCELLED)}
 
     def list_times_with_runs(
@@ -197,11 +182,7 @@ class OccurrenceQueries:
     ) -> Sequence[datetime]:
         """Return the first logical times in `[start, end)` that have a scheduled or backfilled run."""
         time = occurrences.c.logical_time
-        conditions = (
-            occurrences.c.schedule == schedule,
-            occurrences.c.run.is_not(None),
-            ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX),
-        )
+        conditions = occurrences.c.schedule == schedule, _HAS_RUN
         query = select(time).distinct().where(*conditions, time >= start, time < end)
         return self._connection.scalars(query.order_by(time.desc() if newest_first else time).limit(limit)).all()
 
@@ -214,17 +195,13 @@ class OccurrenceQueries:
             _RUN_STATE.is_not(None),
         )
         query = query.where(*conditions, occurrences.c.logical_time.between(backfill.begins_at, backfill.ends_at))
-        return {row[0]: row[1] for row in self._connection.execute(query.group_by(_RUN_STATE))}
+        return self._fetch_dict(query.group_by(_RUN_STATE))
 
     def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[CompactedDay]:
         """Return the latest compacted days before the given time."""
-        query = select(*(compacted_occurrences.c[name] for name in CompactedDay._fields)).order_by(
-            compacted_occurrences.c.day.desc()
-        )
-        query = query.where(compacted_occurrences.c.schedule == schedule, compacted_occurrences.c.day < before).limit(
-            limit
-        )
-        return [CompactedDay(*row) for row in self._connection.execute(query)]
+        at = compacted_occurrences.c
+        query = select_fields(compacted_occurrences, CompactedDay).where(at.schedule == schedule, at.day < before)
+        return self._fetch_all(CompactedDay, query.order_by(at.day.desc()).limit(limit))
 
     def compact(self, before: datetime, limit: int) -> int:
         """Compact the occurrences decided before the given time into daily rows, and return their number.
@@ -233,16 +210,15 @@ class OccurrenceQueries:
         """
         is_old = (occurrences.c.at < before) & (occurrences.c.state != OccurrenceState.WAITING)
         compacted = 0
-        for oldest in self._select_occurrences(
-            select(occurrences).where(is_old).order_by(occurrences.c.at).limit(limit // 10 + 1)
-        ):
+        oldest_first = select(occurrences).where(is_old).order_by(occurrences.c.at)
+        for oldest in self._fetch_all(OccurrenceRow, oldest_first.limit(limit // 10 + 1)):
             day = _truncate_to_day(oldest.logical_time)
             same_day = (
                 occurrences.c.schedule == oldest.schedule,
                 occurrences.c.logical_time.between(day, day + DAY - DAY.resolution),
             )
             if compacted < limit and (
-                rows := self._select_occurrences(select(occurrences).where(*same_day, is_old).limit(limit))
+                rows := self._fetch_all(OccurrenceRow, select(occurrences).where(*same_day, is_old).limit(limit))
             ):
                 self._compact_day(oldest.schedule, day, rows)
                 compacted += len(rows)
@@ -272,9 +248,6 @@ class OccurrenceQueries:
         delete_rows = delete(occurrences).where(*(occurrences.c[name] == bindparam(name) for name in _OCCURRENCE_KEY))
         self._connection.execute(delete_rows, [dict(zip(_OCCURRENCE_KEY, row, strict=False)) for row in rows])
 
-    def _select_occurrences(self, query: Select[Any], **bound: Any) -> list[OccurrenceRow]:
-        return [OccurrenceRow(*row) for row in self._connection.execute(query, bound)]
-
 
 def _truncate_to_day(moment: datetime) -> datetime:
     return moment.replace(hour=0, minute=0, second=0, microsecond=0)
@@ -293,25 +266,23 @@ def _decompress_bitmap(seconds: bytes) -> int:
     return int.from_bytes(zlib.decompress(seconds))
 
 
-_LIMIT = bindparam("limit", type_=Integer())
+_SELECT_REFRESHES = select(schedule_refreshes.c.id, schedule_refreshes.c.schedule)
 _DEPLOYMENT_COLUMN_COUNT = len(DeploymentRow._fields)
-_SCHEDULE_COLUMNS, _BACKFILL_COLUMNS = ([field.name for field in fields(row)[1:]] for row in (ScheduleRow, BackfillRow))
+_SCHEDULE_COLUMNS = get_field_names(ScheduleRow)[1:]
+_BACKFILL_COLUMNS = get_field_names(BackfillRow)[1:]
 
 
-class ScheduleQueries:
+class ScheduleQueries(Queries):
     """Queries for deployed workflows, their schedules and their backfills."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def list_refreshes(
         self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[int, str]:
         """Return the oldest schedule refreshes, as a mapping from refresh ID to schedule name."""
-        query = _build_select_refreshes(to_shard_tuple(shards))
+        query = build_select_queued(_SELECT_REFRESHES, schedule_refreshes, to_shard_tuple(shards))
         if exclude_owners:
             query = query.where(schedules.c.name == schedule_refreshes.c.schedule, _is_not_owned_by(exclude_owners))
-        return {row[0]: row[1] for row in self._connection.execute(query, {"limit": limit})}
+        return self._fetch_dict(query, {"limit": limit})
 
     def list_due(
         self, shards: Collection[int], by: datetime, limit: int, exclude_owners: Sequence[str] = ()
@@ -320,11 +291,11 @@ class ScheduleQueries:
         query = _build_select_due(to_shard_tuple(shards))
         if exclude_owners:
             query = query.where(_is_not_owned_by(exclude_owners))
-        return {row[0]: row[1] for row in self._connection.execute(query, {"by": by, "limit": limit})}
+        return self._fetch_dict(query, {"by": by, "limit": limit})
 
     def load(self, names: Collection[str]) -> dict[str, ScheduleRow]:
-        query, bound = _build_select_by_names(self._connection.dialect.name)
-        rows = _to_schedule_rows(self._connection.execute(query, bound.bind((name,) for name in names)))
+        query, bound = _build_select_by_names(self._dialect)
+        rows = self._fetch_all(_to_schedule_row, query, bound.bind_values(names))
         return {row.name: row for row in rows}
 
     def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
@@ -334,12 +305,12 @@ class ScheduleQueries:
             schedules.c.name > build_schedule_name(project, after),
         )
         query = _select_schedules(schedules).where(*conditions, deployed.c.digest.is_not(None))
-        return _to_schedule_rows(self._connection.execute(query.order_by(schedules.c.name).limit(limit)))
+        return self._fetch_all(_to_schedule_row, query.order_by(schedules.c.name).limit(limit))
 
     def list_versions(self, name: str, limit: int) -> Sequence[DeploymentRow]:
         """Return the versions of a deployed workflow, newest first."""
         query = select(deployed).where(deployed.c.schedule == name).order_by(deployed.c.version.desc()).limit(limit)
-        return [DeploymentRow(*row) for row in self._connection.execute(query)]
+        return self._fetch_all(DeploymentRow, query)
 
     def get_rule_at(self, name: str, moment: datetime) -> str | None:
         """Return the schedule rule of the newest version whose logical times applied at the given time."""
@@ -373,7 +344,7 @@ class ScheduleQueries:
 
     def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
         """Return the unfinished runs, by schedule and origin. Manually triggered runs count as the schedule's own."""
-        query, bound = _build_select_active_runs(self._connection.dialect.name)
+        query, bound = _build_select_active_runs(self._dialect)
         found: dict[tuple[str, str], list[RunId]] = {}
         rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
         for run, project, workflow, origin in sorted(map(tuple, rows)):
@@ -382,7 +353,7 @@ class ScheduleQueries:
 
     def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
         """Return the origin slots of these deployed workflows from one snapshot. A granted run can appear twice."""
-        query, bound = _build_select_slots(self._connection.dialect.name)
+        query, bound = _build_select_slots(self._dialect)
         rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
         found = [
             OriginSlot(run, build_schedule_name(project, workflow), *rest) for run, project, workflow, *rest in rows
@@ -392,20 +363,17 @@ class ScheduleQueries:
 
     def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
         """Return the unfinished backfills of these schedules, oldest first."""
-        query, bound = _build_select_open_backfills(self._connection.dialect.name)
-        return _to_backfill_rows(self._connection.execute(query, bound.bind((name,) for name in names)))
+        query, bound = _build_select_open_backfills(self._dialect)
+        return self._fetch_all(_to_backfill_row, query, bound.bind_values(names))
 
     def list_backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
         """Return a schedule's backfills, with the unfinished ones first and otherwise newest first."""
         query = _select_backfills(backfills).where(backfills.c.schedule == name).limit(limit)
         order = backfills.c.finished_at.is_not(None), backfills.c.at.desc()
-        return _to_backfill_rows(self._connection.execute(query.order_by(*order)))
+        return self._fetch_all(_to_backfill_row, query.order_by(*order))
 
     def get_backfill(self, backfill_id: str) -> BackfillRow | None:
-        rows = _to_backfill_rows(
-            self._connection.execute(_select_backfills(backfills).where(backfills.c.id == backfill_id))
-        )
-        return rows[0] if rows else None
+        return self._fetch_first(_to_backfill_row, _select_backfills(backfills).where(backfills.c.id == backfill_id))
 
     def add_backfill(self, row: BackfillRow) -> None:
         values = _get_values(row, _BACKFILL_COLUMNS) | _get_values(row.deployed, ("schedule", "version"))
@@ -421,16 +389,12 @@ def _get_values(row: object, names: Iterable[str]) -> dict[str, Any]:
     return {name: getattr(row, name) for name in names}
 
 
-def _to_schedule_rows(rows: Iterable[Sequence[Any]]) -> list[ScheduleRow]:
-    return [
-        ScheduleRow(DeploymentRow(*row[:_DEPLOYMENT_COLUMN_COUNT]), *row[_DEPLOYMENT_COLUMN_COUNT:]) for row in rows
-    ]
+def _to_schedule_row(*values: Any) -> ScheduleRow:
+    return ScheduleRow(DeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
 
 
-def _to_backfill_rows(rows: Iterable[Sequence[Any]]) -> list[BackfillRow]:
-    return [
-        BackfillRow(DeploymentRow(*row[:_DEPLOYMENT_COLUMN_COUNT]), *row[_DEPLOYMENT_COLUMN_COUNT:]) for row in rows
-    ]
+def _to_backfill_row(*values: Any) -> BackfillRow:
+    return BackfillRow(DeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
 
 
 def _is_version(name: ColumnElement[str], version: ColumnElement[int]) -> ColumnElement[bool]:
@@ -448,25 +412,20 @@ def _select_backfills(source: FromClause) -> Select[Any]:
 
 
 @lru_cache
-def _build_select_refreshes(shards: tuple[int, ...]) -> Select[Any]:
-    return (
-        select(schedule_refreshes.c.id, schedule_refreshes.c.schedule)
-        .where(build_shard_condition(schedule_refreshes.c.shard, shards))
-        .order_by(schedule_refreshes.c.id)
-        .limit(_LIMIT)
-    )
-
-
-@lru_cache
 def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
     conditions = schedules.c.due_at <= bindparam("by"), build_shard_condition(schedules.c.shard, shards)
-    return select(schedules.c.name, schedules.c.due_at).where(*conditions).order_by(schedules.c.due_at).limit(_LIMIT)
+    return (
+        select(schedules.c.name, schedules.c.due_at)
+        .where(*conditions)
+        .order_by(schedules.c.due_at)
+        .limit(LIMIT_PARAMETER)
+    )
 
 
 def _is_not_owned_by(owners: Sequence[str]) -> ColumnElement[bool]:
     """Return the condition that the current version of a schedule belongs to none of these owners."""
-    is_current = deployed.c.schedule == schedules.c.name, deployed.c.version == schedules.c.version
-    return select(deployed.c.owner).where(*is_current, deployed.c.owner.not_in(owners)).exists()
+    is_current = _is_version(schedules.c.name, schedules.c.version)
+    return select(deployed.c.owner).where(is_current, deployed.c.owner.not_in(owners)).exists()
 
 
 @lru_cache

@@ -2,35 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, Connection, bindparam, delete, insert, literal_column, select, update
+from sqlalchemy import bindparam, delete, insert, select, update
 
 from warrener.core.errors import FencedError
+from warrener.db.queries.base import Queries
 from warrener.db.rows.shards import SchedulerRow, ShardRow
 from warrener.db.tables import schedulers, shards
 
-
-def to_shard_tuple(shards: Collection[int]) -> tuple[int, ...]:
-    """Return the shards as a sorted tuple, for use as the cache key of a statement."""
-    return tuple(sorted(shards))
-
-
-def build_shard_condition(column: ColumnElement[int], shards: tuple[int, ...]) -> ColumnElement[bool]:
-    """Return the condition that a column holds one of these shards, with the shards written as literals.
-
-    A scheduler queries the same shards hundreds of times per second, and SQLAlchemy would expand a list parameter again
-    on every execution.
-    """
-    return column.in_([literal_column(str(shard)) for shard in shards])
-
-
 # Each scheduler runs these statements every second, so they are built only once.
 _IS_GIVEN_SHARD = shards.c.shard.in_(bindparam("shard_numbers", expanding=True))
-_SELECT_SHARDS = select(shards.c.shard, shards.c.leader, shards.c.epoch, shards.c.heartbeat, shards.c.at).order_by(
-    shards.c.shard
-)
+_SELECT_SHARDS = select(shards).order_by(shards.c.shard)
 _RENEW_SHARDS = update(shards).where(_IS_GIVEN_SHARD).values(heartbeat=shards.c.heartbeat + 1)
 _FENCE = (
     select(shards.c.shard, shards.c.epoch)
@@ -46,17 +30,14 @@ _RECORD_HEARTBEAT = (
 )
 
 
-class ShardQueries:
+class ShardQueries(Queries):
     """Queries that acquire, renew and release shard leases.
 
     Acquiring and renewing a lease are conditional on previously read values, so host clocks are never compared.
     """
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-
     def list_all(self) -> Sequence[ShardRow]:
-        return [ShardRow(*row) for row in self._connection.execute(_SELECT_SHARDS)]
+        return self._fetch_all(ShardRow, _SELECT_SHARDS)
 
     def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
         """Acquire the shards that have not changed since the `seen` rows were read, and return their new epochs."""
@@ -92,26 +73,21 @@ class ShardQueries:
 
     def fence(self, epochs: Mapping[int, int]) -> None:
         """Ensure that these epochs stay current until the commit. Raise `FencedError` if one is outdated."""
-        rows = self._connection.execute(_FENCE, {"shard_numbers": sorted(epochs)})
-        found = {row.shard: row.epoch for row in rows}
+        found = self._fetch_dict(_FENCE, {"shard_numbers": sorted(epochs)})
         lost = sorted(shard for shard, epoch in epochs.items() if found.get(shard) != epoch)
         if lost:
             raise FencedError(f"another scheduler has taken over shards {', '.join(map(str, lost))}")
 
 
-class SchedulerQueries:
+class SchedulerQueries(Queries):
     """Queries for the running schedulers, among which the shards are distributed.
 
     As with shards, a `heartbeat` counter that stops increasing marks a dead scheduler, so host clocks are never
     compared.
     """
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-
     def list_all(self) -> Sequence[SchedulerRow]:
-        rows = self._connection.execute(_SELECT_SCHEDULERS)
-        return [SchedulerRow(row.name, row.instance_id, row.heartbeat) for row in rows]
+        return self._fetch_all(SchedulerRow, _SELECT_SCHEDULERS)
 
     def record_heartbeat(self, name: str, instance_id: str) -> None:
         """Register a scheduler, or increment its `heartbeat` if it is already registered."""

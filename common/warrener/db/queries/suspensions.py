@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import datetime
 
-from sqlalchemy import Connection, delete, insert, select
+from sqlalchemy import select
 
+from warrener.db.queries.base import Queries
 from warrener.db.rows.suspensions import SuspensionRow, Suspensions
 from warrener.db.tables import suspensions
 
@@ -15,15 +16,12 @@ from warrener.db.tables import suspensions
 _SELECT_ALL = select(suspensions).order_by(suspensions.c.scope, suspensions.c.name)
 
 
-class SuspensionQueries:
+class SuspensionQueries(Queries):
     """Queries for the `suspensions` table."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
     def list_all(self) -> Sequence[SuspensionRow]:
         """Return all suspensions, including those that have ended, sorted by scope and name."""
-        return [SuspensionRow(**row) for row in self._connection.execute(_SELECT_ALL).mappings()]
+        return self._fetch_all(SuspensionRow, _SELECT_ALL)
 
     def load(self, now: datetime) -> Suspensions:
         """Return the suspensions that are active or planned at this time."""
@@ -32,10 +30,8 @@ class SuspensionQueries:
 
     def set(self, row: SuspensionRow) -> None:
         """Store a suspension, replacing any earlier one with the same scope and name."""
-        self.delete(row.scope, row.name)
-        self._connection.execute(insert(suspensions), asdict(row))
+        self._upsert(suspensions, [asdict(row)])
 
     def delete(self, scope: str, name: str) -> bool:
         """Delete a suspension, and return whether it existed."""
-        statement = delete(suspensions).where(suspensions.c.scope == scope, suspensions.c.name == name)
-        return bool(self._connection.execute(statement).rowcount)
+        return bool(self._delete(suspensions, suspensions.c.scope == scope, suspensions.c.name == name))

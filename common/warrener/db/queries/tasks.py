@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import fields
+from dataclasses import asdict
 from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Any, cast
@@ -12,13 +12,11 @@ from pydantic import TypeAdapter
 from sqlalchemy import (
     ColumnElement,
     Connection,
-    Integer,
+    Executable,
     Select,
-    Text,
     and_,
     bindparam,
     case,
-    delete,
     func,
     literal_column,
     or_,
@@ -26,15 +24,22 @@ from sqlalchemy import (
     text,
     tuple_,
 )
-from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.ids import RunId, TaskRef, WorkerName
 from warrener.core.kinds import MAP_GROUP_SUFFIX
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState, WaitType
 from warrener.db.queries import ready_queues
-from warrener.db.queries.base import RowsParameter, build_in_texts_condition, build_text_parameter
+from warrener.db.queries.base import (
+    LIMIT_PARAMETER,
+    Parameters,
+    Queries,
+    RowsParameter,
+    build_shard_condition,
+    build_task_refs_parameter,
+    build_text_parameter,
+    to_shard_tuple,
+)
 from warrener.db.queries.maps import IS_REPLACED
-from warrener.db.queries.shards import build_shard_condition, to_shard_tuple
 from warrener.db.rows.runs import RunExclusion
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
@@ -53,6 +58,7 @@ from warrener.db.tables import (
     IS_READY,
     attempts,
     build_creation_key,
+    get_field_names,
     maps,
     needs,
     restore_points,
@@ -68,7 +74,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, parse_wait_state
 
-_COLUMN_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
+_COLUMN_NAMES = get_field_names(TaskRow)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
 _KEY_INDEX = _COLUMN_NAMES.index("scheduling_key")
 _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
@@ -80,6 +86,8 @@ _LIST_COLUMNS = (
     ),
     tasks.c.message,
 )
+_SELECT_SMALL = select(*_SMALL_COLUMNS)
+"""A query for tasks without their `message` and `output` columns, which can be large."""
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _STATES = {state.value: state for state in TaskState}
 _GROUPS_ADAPTER = TypeAdapter(list[str])
@@ -119,7 +127,7 @@ Long ones that were set with a correct clock are left unchanged.
 """
 
 
-class TaskQueries:
+class TaskQueries(Queries):
     """Queries for tasks and their dependencies.
 
     A row that cannot be parsed, for example because of an unknown state, is omitted from the result and recorded in
@@ -130,22 +138,19 @@ class TaskQueries:
     """
 
     def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+        super().__init__(connection)
         self.unreadable: dict[TaskRef, str] = {}
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]:
         if not refs:
             return {}
-        query, bound = _build_select_by_refs(self._connection.dialect.name, _COLUMN_NAMES)
-        return {row.ref: row for row in self._parse_rows(self._connection.execute(query, bound.bind(refs)))}
+        query, bound = _build_select_by_refs(self._dialect, _COLUMN_NAMES)
+        return {row.ref: row for row in self._select(query, bound.bind(refs))}
 
     def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
         """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
-        return self._parse_rows(
-            self._connection.execute(
-                _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED) if collapse_maps else _SELECT_BY_RUN, {"run": run}
-            )
-        )
+        query = _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED) if collapse_maps else _SELECT_BY_RUN
+        return self._select(query, {"run": run})
 
     def get_output_length(self, run: RunId, numbers: range | None = None) -> int:
         """Return the total length in characters of the outputs of a run's tasks, or of those in `numbers`."""
@@ -168,8 +173,7 @@ class TaskQueries:
     def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return the number of a run's tasks in each state."""
         query = select(tasks.c.state, func.count()).where(tasks.c.run == run, ~IS_REPLACED).group_by(tasks.c.state)
-        # dict() of rows is untyped
-        return {state: number for state, number in self._connection.execute(query)}  # noqa: C416
+        return self._fetch_dict(query)
 
     def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
         """Return a run's task counts by group, with the groups in the order of their first tasks.
@@ -193,34 +197,30 @@ class TaskQueries:
         query = (
             select(*_LIST_COLUMNS).where(tasks.c.run == run, ~IS_REPLACED).order_by(tasks.c.n).limit(criteria.limit + 1)
         )
-        bound: dict[str, Any] = {}
         if criteria.group:
-            belongs, bound = self._build_group_condition(run, criteria.group)
-            query = query.where(belongs)
+            query = query.where(self._build_group_condition(run, criteria.group))
         if criteria.states:
             query = query.where(tasks.c.state.in_(sorted(criteria.states)))
         if criteria.after is not None:
             query = query.where(tasks.c.n > criteria.after)
         if criteria.since is not None:
             query = query.where(tasks.c.changed > criteria.since)
-        rows = self._connection.execute(query, bound).all()
+        rows = self._connection.execute(query).all()
         return self._parse_rows(rows[: criteria.limit]), rows[-2].n if len(rows) > criteria.limit else None
 
-    def _build_group_condition(self, run: RunId, group: str) -> tuple[ColumnElement[bool], dict[str, Any]]:
-        """Return the condition that a task of a run belongs to a group, and its parameters."""
-        names_group, bound = self._build_in_groups_condition(
+    def _build_group_condition(self, run: RunId, group: str) -> ColumnElement[bool]:
+        """Return the condition that a task of a run belongs to a group."""
+        names_group = self._build_in_groups_condition(
             tasks.c.run == run, () if group.endswith(MAP_GROUP_SUFFIX) else {group}
         )
         map_number = self._connection.scalar(_select_maps(run).where(tasks.c.name == group))
-        return names_group if map_number is None else or_(tasks.c.parent == map_number, names_group), bound
+        return names_group if map_number is None else or_(tasks.c.parent == map_number, names_group)
 
-    def _build_in_groups_condition(
-        self, scope: ColumnElement[bool], groups: Collection[str]
-    ) -> tuple[ColumnElement[bool], dict[str, Any]]:
-        """Return the condition that a task within `scope` has one of these groups, and its parameters."""
+    def _build_in_groups_condition(self, scope: ColumnElement[bool], groups: Collection[str]) -> ColumnElement[bool]:
+        """Return the condition that a task within `scope` has one of these groups."""
         combinations = self._connection.scalars(select(tasks.c.groups).where(scope).distinct())
         matching = [entry for entry in combinations if any(group in groups for group in _parse_groups(entry))]
-        return build_in_texts_condition(self._connection, tasks.c.groups, matching)
+        return self._is_in(tasks.c.groups, matching)
 
     def get_change_cursor(self, run: RunId) -> ChangeCursor:
         subqueries = (
@@ -235,18 +235,16 @@ class TaskQueries:
     def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
         """Return a run's tasks that are neither finished nor being cancelled, optionally only those in `numbers`."""
         return self._select(
-            _select_small_columns()
-            .where(_build_run_condition(run, numbers), tasks.c.state.in_(_OPEN_STATES))
-            .limit(limit)
+            _SELECT_SMALL.where(_build_run_condition(run, numbers), tasks.c.state.in_(_OPEN_STATES)).limit(limit)
         )
 
     def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return a run's first tasks that are neither waiting nor finished."""
-        query = _select_small_columns().where(tasks.c.run == run, tasks.c.state.in_(_STARTED_STATES))
+        query = _SELECT_SMALL.where(tasks.c.run == run, tasks.c.state.in_(_STARTED_STATES))
         return self._select(query.order_by(tasks.c.n).limit(limit))
 
     def list_ready_by_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
-        return self._select(_select_small_columns().where(_build_run_condition(run, numbers), IS_READY).limit(limit))
+        return self._select(_SELECT_SMALL.where(_build_run_condition(run, numbers), IS_READY).limit(limit))
 
     def list_held(
         self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
@@ -261,16 +259,15 @@ class TaskQueries:
             tasks.c.unmet_needs == 0,
             tasks.c.due_at.is_(None),
         )
-        query = _select_small_columns().where(is_held).limit(limit)
-        if not full_groups:
-            return self._select(query)
-        is_full, bound = self._build_in_groups_condition(is_held, set(full_groups))
-        return self._parse_rows(self._connection.execute(query.where(~is_full), bound))
+        query = _SELECT_SMALL.where(is_held).limit(limit)
+        if full_groups:
+            query = query.where(~self._build_in_groups_condition(is_held, set(full_groups)))
+        return self._select(query)
 
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         """Return a map's items that are neither finished nor being cancelled."""
         conditions = (tasks.c.run == ref.run, tasks.c.parent == ref.n)
-        return self._select(_select_small_columns().where(*conditions, tasks.c.state.in_(_OPEN_STATES)).limit(limit))
+        return self._select(_SELECT_SMALL.where(*conditions, tasks.c.state.in_(_OPEN_STATES)).limit(limit))
 
     def list_numbers(self, run: RunId) -> Collection[int]:
         """Return the numbers of all stored tasks of a run."""
@@ -280,10 +277,10 @@ class TaskQueries:
         """Return those of the runs in which a task of one of these kinds has succeeded."""
         if not runs:
             return set()
-        bound = build_text_parameter(self._connection.dialect.name)
+        bound = build_text_parameter(self._dialect)
         query = select(tasks.c.run).join(bound.table, tasks.c.run == bound.table.c.text).distinct()
         done = query.where(tasks.c.state == TaskState.SUCCEEDED, tasks.c.kind.in_(sorted(kinds)))
-        return set(self._connection.scalars(done, bound.bind((run,) for run in runs)))
+        return set(self._connection.scalars(done, bound.bind_values(runs)))
 
     def list_run_scheduling_keys(self, run: RunId) -> set[SchedulingKey]:
         """Return the scheduling keys of all tasks of a run."""
@@ -302,7 +299,7 @@ class TaskQueries:
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
         if any("[" in name for name in names):  # Only map items can be replaced, and ticks look up other tasks.
             query = query.where(~IS_REPLACED)
-        return {name: n for name, n in self._connection.execute(query)}  # noqa: C416 - dict() of rows is untyped
+        return self._fetch_dict(query)
 
     def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
         """Return `(upstream, n, condition)` for each dependency in a run."""
@@ -324,7 +321,7 @@ class TaskQueries:
         """Return `(upstream number, condition, downstream task)` for every dependency on one of these tasks."""
         if not refs:
             return []
-        query, bound = _build_select_successors(self._connection.dialect.name)
+        query, bound = _build_select_successors(self._dialect)
         rows = self._connection.execute(query, bound.bind(refs)).all()
         tasks_of = {task.ref: task for task in self._parse_rows(row[2:] for row in rows)}
         return [(row[0], row[1], tasks_of[ref]) for row in rows if (ref := TaskRef(row.run, row.n)) in tasks_of]
@@ -333,21 +330,19 @@ class TaskQueries:
         """Return the state and the output of each of these tasks."""
         if not refs:
             return {}
-        query, bound = _build_select_by_refs(self._connection.dialect.name, ("run", "n", "state", "output"))
+        query, bound = _build_select_by_refs(self._dialect, ("run", "n", "state", "output"))
         rows = self._connection.execute(query, bound.bind(refs))
         return {TaskRef(run, n): (TaskState(state), output) for run, n, state, output in rows}
 
     def list_in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]:
-        return self._select(_select_small_columns().where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards))))
+        return self._select(_SELECT_SMALL.where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards))))
 
     def list_ready(self, shards: Collection[int], key: SchedulingKey, limit: int) -> Sequence[TaskRow]:
         """Return the first tasks of a ready queue, in dispatch order."""
         if not shards:
             return []
-        query = ready_queues.build_select_first_ready(
-            self._connection.dialect.name, to_shard_tuple(shards), _SMALL_COLUMNS
-        )
-        return self._parse_rows(self._connection.execute(query, {"key": encode_scheduling_key(key), "limit": limit}))
+        query = ready_queues.build_select_first_ready(self._dialect, to_shard_tuple(shards), _SMALL_COLUMNS)
+        return self._select(query, {"key": encode_scheduling_key(key), "limit": limit})
 
     def list_ahead_of(self, row: TaskRow, keys: Collection[SchedulingKey], limit: int) -> Sequence[tuple[RunId, str]]:
         """Return the run ID and name of each ready task that is ahead of the given task, in dispatch order.
@@ -360,18 +355,15 @@ class TaskQueries:
         columns = {**tasks.c, "run_creation_key": build_creation_key(tasks.c.run).label("run_creation_key")}
         sort_columns = [columns[name] for name in TaskSortKey._fields]
         is_before = tuple_(*sort_columns) < tuple(row.sort_key)
-        in_queues, bound = build_in_texts_condition(
-            self._connection, tasks.c.scheduling_key, [*map(encode_scheduling_key, keys)]
-        )
+        in_queues = self._is_in(tasks.c.scheduling_key, map(encode_scheduling_key, keys))
         is_waiting = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), in_queues
         some = select(*sort_columns, tasks.c.run, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
         query = select(some.c.run, some.c.name).order_by(*(some.c[name] for name in TaskSortKey._fields))
-        return [(run, name) for run, name in self._connection.execute(query, bound)]
+        return [(run, name) for run, name in self._connection.execute(query)]
 
     def list_by_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
         """Return the in-flight tasks on these workers, without their specs."""
-        condition, bound = build_in_texts_condition(self._connection, tasks.c.worker, workers)
-        return self._parse_rows(self._connection.execute(select(*_LIST_COLUMNS).where(IS_IN_FLIGHT, condition), bound))
+        return self._select(select(*_LIST_COLUMNS).where(IS_IN_FLIGHT, self._is_in(tasks.c.worker, workers)))
 
     def list_ready_queues(self, shards: Collection[int]) -> Sequence[SchedulingKey]:
         if not shards:
@@ -387,7 +379,7 @@ class TaskQueries:
         """
         if not shards:
             return set()
-        statement = ready_queues.build_age_priorities(self._connection.dialect.name, to_shard_tuple(shards))
+        statement = ready_queues.build_age_priorities(self._dialect, to_shard_tuple(shards))
         bound = {"before": ready_queues.compute_ageing_cutoff(now), "limit": limit}
         return set(map(decode_scheduling_key, self._connection.scalars(statement, bound)))
 
@@ -398,7 +390,7 @@ class TaskQueries:
         query = _build_select_due(to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(tasks.c.owner.not_in(exclude.owners), tasks.c.workflow.not_in(exclude.workflows))
-        return self._parse_rows(self._connection.execute(query, {"now": now, "limit": limit}))
+        return self._select(query, {"now": now, "limit": limit})
 
     def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
         """Correct the due times written by a leader whose clock was ahead, and return the number of changed tasks.
@@ -412,23 +404,20 @@ class TaskQueries:
         )
 
     def list_attempts(self, ref: TaskRef) -> Sequence[AttemptRow]:
-        rows = self._connection.execute(
-            select(attempts).where(attempts.c.run == ref.run, attempts.c.n == ref.n).order_by(attempts.c.attempt)
-        )
-        return [AttemptRow(**row) for row in rows.mappings()]
+        query = select(attempts).where(attempts.c.run == ref.run, attempts.c.n == ref.n)
+        return self._fetch_all(AttemptRow, query.order_by(attempts.c.attempt))
 
     def list_usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
         """Return the recorded usage and progress of these tasks' attempts, sorted by run, task and attempt."""
         if not refs:
             return []
-        bound = _build_task_refs_parameter(self._connection.dialect.name)
+        bound = build_task_refs_parameter(self._dialect)
         key = bound.table.c
         query = select(usage).join(bound.table, and_(usage.c.run == key.run, usage.c.n == key.n))
-        rows = self._connection.execute(query.order_by(*usage.primary_key.columns), bound.bind(refs))
-        return [UsageRow(**row) for row in rows.mappings()]
+        return self._fetch_all(UsageRow, query.order_by(*usage.primary_key), bound.bind(refs))
 
-    def _select(self, query: Select[Any]) -> Sequence[TaskRow]:
-        return self._parse_rows(self._connection.execute(query))
+    def _select(self, query: Executable, parameters: Parameters = None) -> Sequence[TaskRow]:
+        return self._parse_rows(self._connection.execute(query, parameters))
 
     def _parse_rows(self, rows: Iterable[Sequence[Any]]) -> list[TaskRow]:
         found: list[TaskRow] = []
@@ -461,21 +450,16 @@ def _parse_groups(groups: str) -> Sequence[str]:
         return ()
 
 
-def _select_small_columns() -> Select[Any]:
-    """Return a query for tasks without their `message` and `output` columns, which can be large."""
-    return select(*_SMALL_COLUMNS)
-
-
 @lru_cache  # Building the statement takes longer than running it.
 def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], RowsParameter]:
-    bound = _build_task_refs_parameter(dialect)
+    bound = build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
     return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
 
 
 @lru_cache
 def _build_select_successors(dialect: str) -> tuple[Select[Any], RowsParameter]:
-    bound = _build_task_refs_parameter(dialect)
+    bound = build_task_refs_parameter(dialect)
     query = (
         select(needs.c.upstream, needs.c.condition, *_COLUMNS)
         .select_from(bound.table)
@@ -487,12 +471,11 @@ def _build_select_successors(dialect: str) -> tuple[Select[Any], RowsParameter]:
 
 @lru_cache
 def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
-    now, limit = bindparam("now", type_=tasks.c.due_at.type), bindparam("limit", type_=Integer())
+    now = bindparam("now", type_=tasks.c.due_at.type)
     return (
-        _select_small_columns()
-        .where(tasks.c.due_at <= now, build_shard_condition(tasks.c.shard, shards))
+        _SELECT_SMALL.where(tasks.c.due_at <= now, build_shard_condition(tasks.c.shard, shards))
         .order_by(tasks.c.due_at)
-        .limit(limit)
+        .limit(LIMIT_PARAMETER)
     )
 
 
@@ -512,31 +495,22 @@ def _to_task_row(row: Sequence[Any]) -> TaskRow:
     return cast("TaskRow", task)
 
 
-@lru_cache
-def _build_task_refs_parameter(dialect: str) -> RowsParameter:
-    return RowsParameter(dialect, {"run": Text(), "n": Integer()})
-
-
-class RunTimeQueries:
+class RunTimeQueries(Queries):
     """Queries for the average run times of tasks.
 
     The averages only affect the order in which tasks start, so concurrent writers may simply overwrite each other.
     """
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-
     def get_means(self, workflow: str, limit: int) -> dict[str, float]:
         """Return the average run times of a workflow's tasks in seconds, by name, for the `limit` latest entries."""
         query = select(run_times.c.task, run_times.c.mean_s).where(run_times.c.workflow == workflow)
-        rows = self._connection.execute(query.order_by(run_times.c.at.desc()).limit(limit))
-        return {task: mean_s for task, mean_s in rows}  # noqa: C416 - dict() of rows is untyped
+        return self._fetch_dict(query.order_by(run_times.c.at.desc()).limit(limit))
 
     def get_means_by_workflow(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
         """Return the average run times for several workflows, or nothing if there are more than `limit` in total."""
-        condition, bound = build_in_texts_condition(self._connection, run_times.c.workflow, workflows)
+        condition = self._is_in(run_times.c.workflow, workflows)
         query = select(run_times.c.workflow, run_times.c.task, run_times.c.mean_s).where(condition)
-        rows = self._connection.execute(query.limit(limit + 1), bound).all()
+        rows = self._connection.execute(query.limit(limit + 1)).all()
         found: dict[str, dict[str, float]] = {workflow: {} for workflow in workflows}
         for workflow, task, mean_s in rows:
             found[workflow][task] = mean_s
@@ -544,24 +518,11 @@ class RunTimeQueries:
 
     def save(self, rows: Sequence[RunTimeRow]) -> None:
         """Insert or replace average run times. Each task may appear at most once in `rows`."""
-        if not rows:
-            return
-        insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        statement = insert(run_times)
-        statement = statement.on_conflict_do_update(
-            index_elements=["workflow", "task"],
-            set_={"mean_s": statement.excluded.mean_s, "at": statement.excluded["at"]},
-        )
-        sorted_rows = sorted(
-            rows, key=lambda row: (row.workflow, row.task)
-        )  # All schedulers must lock rows in the same order.
-        self._connection.execute(
-            statement,
-            [{"workflow": row.workflow, "task": row.task, "mean_s": row.mean_s, "at": row.at} for row in sorted_rows],
-        )
+        # All schedulers must lock rows in the same order.
+        self._upsert(run_times, [asdict(row) for row in sorted(rows, key=lambda row: (row.workflow, row.task))])
 
     def purge(self, before: datetime, limit: int) -> int:
         """Delete up to `limit` run times that are older than `before`, and return their number."""
         key = (run_times.c.workflow, run_times.c.task)
         old = select(*key).where(run_times.c.at < before).limit(limit)
-        return self._connection.execute(delete(run_times).where(tuple_(*key).in_(old))).rowcount
+        return self._delete(run_times, tuple_(*key).in_(old))

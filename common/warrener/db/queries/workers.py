@@ -1,32 +1,32 @@
-"""SQL queries for the `workers` table."""
+"""SQL queries for workers, their crashes, and the quarantines of their hosts."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
 import structlog
-from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select
+from sqlalchemy import ColumnElement, Row, select
 
 from warrener.core.kinds import TaskKind
-from warrener.db.queries.base import build_in_texts_condition
-from warrener.db.rows.workers import WORKER_RETENTION, WorkerRow
-from warrener.db.tables import workers
+from warrener.db.queries.base import Queries
+from warrener.db.rows.workers import WORKER_RETENTION, WorkerCrashRow, WorkerRow
+from warrener.db.tables import quarantines, tasks, worker_crashes, workers
 from warrener.messages.heartbeats import HostAttributes
+from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 log = structlog.get_logger(__name__)
 
 _JSON_COLUMNS = ("apps", "dedicated", "standby_hosts", "cached")
+# Schedulers poll with this query, so it is built once.
+_SELECT_QUARANTINES = select(quarantines).order_by(quarantines.c.host)
 
 
-class WorkerQueries:
-    """Queries for the `workers` table."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+class WorkerQueries(Queries):
+    """Queries for workers, their crashes, and the quarantines of their hosts."""
 
     def list_recent(self, now: datetime) -> list[WorkerRow]:
         """Return the workers that sent a heartbeat within `WORKER_RETENTION`, sorted by kind and name."""
@@ -40,16 +40,26 @@ class WorkerQueries:
 
     def save(self, rows: Sequence[WorkerRow]) -> None:
         """Store these workers, replacing any earlier rows with the same names."""
-        if rows:
-            names = (row.name for row in rows)
-            is_replaced, parameters = build_in_texts_condition(self._connection, workers.c.name, names)
-            self._connection.execute(delete(workers).where(is_replaced), parameters)
-            self._connection.execute(insert(workers), [_encode(row) for row in rows])
+        self._upsert(workers, [_encode(row) for row in rows])
 
     def purge(self, now: datetime, max_rows: int) -> None:
         """Delete the workers that are no longer listed, and the longest-silent ones beyond `max_rows`."""
         retained = select(workers.c.name).where(_is_recent(now)).order_by(workers.c.last_heartbeat_at.desc())
-        self._connection.execute(delete(workers).where(workers.c.name.not_in(retained.limit(max_rows))))
+        self._delete(workers, workers.c.name.not_in(retained.limit(max_rows)))
+
+    def list_quarantines(self) -> Sequence[HostQuarantine]:
+        """Return the failure records of hosts, sorted by host."""
+        return self._fetch_all(HostQuarantine, _SELECT_QUARANTINES)
+
+    def list_crashes(self, shards: Collection[int]) -> Sequence[WorkerCrashRow]:
+        """Return the worker crashes that unfinished tasks are suspected of causing, sorted by attempt."""
+        query = (
+            select(worker_crashes)
+            .join(tasks, (tasks.c.run == worker_crashes.c.run) & (tasks.c.n == worker_crashes.c.n))
+            .where(worker_crashes.c.shard.in_(sorted(shards)), tasks.c.finished_at.is_(None))
+            .order_by(*worker_crashes.primary_key)
+        )
+        return self._fetch_all(WorkerCrashRow, query)
 
 
 def _is_recent(now: datetime) -> ColumnElement[bool]:

@@ -1,16 +1,18 @@
-"""The row type of the `workers` table, which lists the workers for everyone except the schedulers.
+"""Row types for workers and their crashes.
 
-Schedulers dispatch from their own in-memory registries. One of them copies its registry into this table, so a row only
-says what was true at `last_heartbeat_at`. Check `WorkerRow.is_silent` before believing that a worker is running.
+The `workers` table lists the workers for everyone except the schedulers, which dispatch from their own in-memory
+registries. One of them copies its registry into the table, so a row only says what was true at `last_heartbeat_at`.
+Check `WorkerRow.is_silent` before believing that a worker is running.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple
 
-from warrener.core.ids import InstanceId, WorkerName
+from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.core.task_queues import TaskQueue, get_kind_queues
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
@@ -94,3 +96,20 @@ class WorkerRow(NamedTuple):
     def is_silent(self, now: datetime) -> bool:
         """Return whether the heartbeat has expired. One from the future was written before the clock was set back."""
         return abs(now - self.last_heartbeat_at) > HEARTBEAT_TTL
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerCrashRow:
+    """A record that a worker instance died while it held an attempt."""
+
+    run: RunId
+    n: int
+    attempt: int
+    shard: int
+    worker: WorkerName
+    instance_id: InstanceId
+    at: datetime
+
+    @property
+    def task(self) -> TaskRef:
+        return TaskRef(self.run, self.n)

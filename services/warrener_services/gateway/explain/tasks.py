@@ -48,7 +48,7 @@ def explain_tasks(
 ) -> list[TaskExplanationView]:
     """Explain some tasks of a run. `upstream` maps the number of each task to the tasks that it depends on."""
     tx = explainer.tx
-    crash_counts = Counter(crash.task for crash in tx.host_restrictions.list_worker_crashes([run.shard]))
+    crash_counts = Counter(crash.task for crash in tx.workers.list_crashes([run.shard]))
     limits, progress = get_limits_for_tasks(tx, tasks), get_latest_progress(tx, tasks)
     context = load_run_explanation_context(tx, run, tasks)
     views = []

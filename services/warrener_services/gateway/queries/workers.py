@@ -21,7 +21,7 @@ from warrener_services.gateway.formatting import format_time
 def build_worker_views(tx: Transaction, workers: Sequence[WorkerRow], now: datetime) -> list[WorkerView]:
     """Return the views of workers. A worker that gets less work than it could take has a note with the reason."""
     suspensions = tx.suspensions.load(now)
-    quarantines = {item.host: item for item in tx.host_restrictions.list_quarantines() if not item.is_expired(now)}
+    quarantines = {item.host: item for item in tx.workers.list_quarantines() if not item.is_expired(now)}
     views = [_build_restricted_view(worker, suspensions, quarantines.get(worker.host), now) for worker in workers]
     if any(view.state == "silent" for view in views) and not _is_table_maintained(tx, now):
         note = "no scheduler is recording heartbeats, so it may still be running"

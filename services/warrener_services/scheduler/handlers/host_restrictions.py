@@ -48,7 +48,7 @@ def poll_host_restrictions(tick: Tick) -> None:
     restrictions.polled_at, restrictions.is_stale = tick.now, False
     restrictions.set_suspensions(tick.tx.suspensions.load(tick.now), tick.now)
     restrictions.quarantines = _merge_pending_quarantines(
-        tick, {entry.host: entry for entry in tick.tx.host_restrictions.list_quarantines()}
+        tick, {entry.host: entry for entry in tick.tx.workers.list_quarantines()}
     )
     for quarantine in [entry for entry in restrictions.quarantines.values() if entry.is_expired(tick.now)]:
         clear_quarantine(tick, quarantine.host)

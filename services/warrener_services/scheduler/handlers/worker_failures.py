@@ -37,8 +37,8 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, TaskRef, WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, TaskState, Transition
-from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.db.rows.workers import WorkerCrashRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT

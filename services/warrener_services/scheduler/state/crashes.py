@@ -10,8 +10,8 @@ from warrener.core.ids import InstanceId, TaskRef
 from warrener.core.kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.changes import WorkerChanges
-from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 
 POISON_CRASH_COUNT = 3
@@ -35,7 +35,7 @@ class Crashes:
 
     def load(self, tx: Transaction, shards: Collection[int]) -> None:
         """Load the crashes of the tasks in these shards."""
-        for crash in tx.host_restrictions.list_worker_crashes(shards):
+        for crash in tx.workers.list_crashes(shards):
             self._add(crash)
 
     def record(self, crash: WorkerCrashRow, changes: WorkerChanges) -> None:

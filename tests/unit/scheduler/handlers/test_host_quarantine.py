@@ -71,7 +71,7 @@ def test_task_that_repeatedly_kills_its_worker_counts_once_against_host(
         harness.advance(seconds=1)
         harness.grant(worker, harness.last_dispatch("a"))
         harness.expire_other_workers(other_worker)
-    (quarantine,) = harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+    (quarantine,) = harness.transact(lambda tx: tx.workers.list_quarantines())
     assert (quarantine.host, quarantine.failure_count) == ("w", 1)
 
 
@@ -87,9 +87,9 @@ def test_host_failure_recorded_since_last_heartbeat_covers_worker_death(
         harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[by_another_scheduler]))))
     )
     harness.expire_other_workers(other_worker)
-    assert [
-        quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [expected_failures]
+    assert [quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.workers.list_quarantines())] == [
+        expected_failures
+    ]
 
 
 def test_host_that_dies_with_three_workers_counts_one_failure(
@@ -101,9 +101,9 @@ def test_host_that_dies_with_three_workers_counts_one_failure(
         harness.add_workers(worker)
         harness.start_job(worker)
     harness.expire_other_workers(other_worker)
-    assert [
-        (row.host, row.failure_count) for row in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [("node", 1)]
+    assert [(row.host, row.failure_count) for row in harness.transact(lambda tx: tx.workers.list_quarantines())] == [
+        ("node", 1)
+    ]
 
 
 def restart_worker(harness: SchedulerHarness, name: str, instance_id: str, ended: str, held: ClaimGrant) -> None:
@@ -130,9 +130,9 @@ def test_host_that_restarts_quickly_with_three_workers_counts_one_failure(
         harness.crash()
     for name, grant in held.items():
         restart_worker(harness, name, f"c{name}", f"b{name}", grant)
-    assert [
-        (row.host, row.failure_count) for row in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [("node", 1)]
+    assert [(row.host, row.failure_count) for row in harness.transact(lambda tx: tx.workers.list_quarantines())] == [
+        ("node", 1)
+    ]
 
 
 def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarness) -> None:
@@ -144,9 +144,9 @@ def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarne
     run_sync(harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[earlier])))))
     harness.advance(seconds=15)
     restart_worker(harness, "w", "b2", "b1", grant)
-    assert [
-        quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [2]
+    assert [quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.workers.list_quarantines())] == [
+        2
+    ]
 
 
 def test_each_instance_in_crash_loop_counts_even_with_single_heartbeat(harness: SchedulerHarness) -> None:
@@ -158,8 +158,7 @@ def test_each_instance_in_crash_loop_counts_even_with_single_heartbeat(harness: 
         held = harness.grant(harness.workers["w"], harness.last_dispatch(f"t{instance}"))
         restart_worker(harness, "w", f"b{instance}", f"b{instance - 1}", held)
         assert [
-            quarantine.failure_count
-            for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
+            quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.workers.list_quarantines())
         ] == [instance]
 
 
@@ -175,9 +174,9 @@ def test_restart_counts_once_when_old_and_new_heartbeats_arrive_together(harness
         after.append(new.heartbeat(ended_instances=[instance]))
     harness.now += timedelta(seconds=8)
     harness.deliver(*before, *after)
-    assert [
-        quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.host_restrictions.list_quarantines())
-    ] == [1]
+    assert [quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.workers.list_quarantines())] == [
+        1
+    ]
 
 
 def run_staging_on(
