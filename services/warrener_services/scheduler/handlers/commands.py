@@ -24,7 +24,6 @@ from warrener.core.task_states import (
     TaskState,
     Transition,
     WaitType,
-    apply_transition,
 )
 from warrener.db.rows.commands import (
     REOPENING_ACTIONS,
@@ -547,8 +546,7 @@ def _withdraw_reopening(tick: Tick, run: RunRow, cancel: RunCommand) -> bool:
     _reject_earlier_restarts(tick, run, cancel)
     rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
-        tick.tasks.mark_dirty(row)
-        row.state = apply_transition(row.state, Transition.CANCEL)
+        tick.tasks.cancel_in_finished_run(row)
         row.cause, row.message, row.finished_at = FailureCause.CANCELLED, _WITHDRAWN_MESSAGE, tick.now
     if is_complete:
         end_pause(tick, run)

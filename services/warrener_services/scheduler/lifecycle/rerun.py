@@ -20,7 +20,6 @@ from warrener.core.task_states import (
     TaskFlag,
     TaskState,
     Transition,
-    apply_transition,
 )
 from warrener.db.rows.maps import MapRow
 from warrener.db.rows.runs import RunRow
@@ -263,10 +262,7 @@ def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
     if run.state in FINAL_RUN_STATES:
         for row in rows.values():
             if row.state not in FINAL_TASK_STATES:
-                tick.tasks.mark_dirty(row)
-                row.state = apply_transition(
-                    row.state, Transition.CANCEL
-                )  # `tick.transition` would update the run's counts, which already include this task.
+                tick.tasks.cancel_in_finished_run(row)
     old = _find_replaced_items(tick, rows)
     needs = [need for need in tick.tx.tasks.list_run_needs(run.id) if need[1] not in old]
     return RunGraph(rows, sorted(needs, key=itemgetter(0, 1)))

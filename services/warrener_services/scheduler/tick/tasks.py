@@ -8,6 +8,7 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import (
     TaskFlag,
     Transition,
+    apply_transition,
     can_transition,
 )
 from warrener.db.base import Transaction
@@ -106,6 +107,14 @@ class TickTasks:
         if row.can_resume:
             self.mark_dirty(row)
             row.first_attempt = row.attempt + 1
+
+    def cancel_in_finished_run(self, row: TaskRow) -> None:
+        """Cancel a task that an interrupted restart has reopened.
+
+        Unlike `Tick.transition`, this leaves the run's counts alone, because they still count the task as finished.
+        """
+        self.mark_dirty(row)
+        row.state, row.wait_type, row.child_run = apply_transition(row.state, Transition.CANCEL), None, None
 
     def add_finished(self, row: TaskRow) -> None:
         self.finished.append(row)

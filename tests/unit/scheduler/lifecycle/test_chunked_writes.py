@@ -315,3 +315,25 @@ def test_cancel_ends_tasks_reopened_by_earlier_chunks(
         process_commands(harness, run)
     run_to_completion(harness, call_worker, run, 2)
     harness.check_invariants()
+
+
+def test_task_of_withdrawn_rerun_no_longer_waits_for_approval(
+    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = submit_run(harness, {"gate": call(approve=True), "b": call(needs=["gate"]), "other": call()})
+    finish_call(harness, call_worker, "other")
+    send_command(harness, run, "cancel", {})
+    process_commands(harness, run)
+    with force_chunking(monkeypatch):
+        send_command(harness, run, "rerun", {})
+        while harness.get_states(run)["gate"] is not TaskState.DEFERRED:
+            harness.advance(seconds=1)
+        kill_planning_process(harness, run)
+        send_command(harness, run, "cancel", {})
+        process_commands(harness, run)
+    send_command(harness, run, "rerun", {"tasks": ["other"]})
+    process_commands(harness, run)
+    send_command(harness, run, "approve", {"tasks": ["gate"]})
+    process_commands(harness, run)
+    last = harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1]
+    assert last.problem == "gate is cancelled, and is not waiting for approval"
