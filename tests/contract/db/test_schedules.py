@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from random import Random
 
 import pytest
 
 from tests.support.databases import DAY, NOW, RUN, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
+from warrener.core.ids import new_run_id
 from warrener.core.timezones import get_timezone
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
@@ -70,6 +72,12 @@ async def test_times_with_runs_include_only_scheduled_and_backfilled_runs(store:
     span = NAME, TIMES[1], TIMES[5]
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 9)) == [TIMES[1], TIMES[4]]
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 1, newest_first=True)) == [TIMES[4]]
+
+
+async def test_active_runs_are_listed_oldest_first(store: Store) -> None:
+    ids = [new_run_id(time, 1, Random(n)) for n, time in enumerate(TIMES)]
+    await write(store, ChangeSet(runs=RunChanges(new=[make_run_row(run, id=run, origin="b") for run in ids])))
+    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {(NAME, "b"): ids}
 
 
 async def test_backfill_tracks_its_runs(store: Store) -> None:

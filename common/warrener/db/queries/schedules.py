@@ -30,7 +30,7 @@ from sqlalchemy import (
     update,
 )
 
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import RunState
 from warrener.core.timezones import DAY, SECOND
 from warrener.db.queries.base import (
@@ -343,11 +343,14 @@ class ScheduleQueries(Queries):
         self._connection.execute(update(schedules).where(schedules.c.name == name).values(**values))
 
     def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
-        """Return the unfinished runs, by schedule and origin. Manually triggered runs count as the schedule's own."""
+        """Return the unfinished runs, oldest first, by schedule and origin.
+
+        Manually triggered runs count as the schedule's own.
+        """
         query, bound = _build_select_active_runs(self._dialect)
         found: dict[tuple[str, str], list[RunId]] = {}
         rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
-        for run, project, workflow, origin in sorted(map(tuple, rows)):
+        for run, project, workflow, origin in sorted(rows, key=lambda row: get_creation_key(row[0])):
             found.setdefault((build_schedule_name(project, workflow), origin), []).append(run)
         return found
 
