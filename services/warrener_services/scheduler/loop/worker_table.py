@@ -15,7 +15,7 @@ import structlog
 
 from warrener.core.clock import Clock
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import WorkerName
+from warrener.core.ids import InstanceId, WorkerName
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
 from warrener_services.scheduler.engine import SchedulerEngine
@@ -38,6 +38,8 @@ class WorkerTableWriter:
         self._started_at = clock.now()
         self._purge_at = self._started_at
         self._written: dict[WorkerName, WorkerRow] = {}
+        self._inherited: dict[WorkerName, InstanceId] | None = None
+        """The instance of each worker in the rows that earlier writers have left, once these have been read."""
 
     async def run(self) -> None:
         """Write changes until cancelled."""
@@ -52,8 +54,17 @@ class WorkerTableWriter:
             FencedError: If another scheduler has become the writer.
         """
         now = self._clock.now()
-        # The previous writer may have stored something newer than the heartbeats from before this session.
-        rows = [row for row in self._engine.state.fleet.list_rows() if row.last_heartbeat_at >= self._started_at]
+        if self._inherited is None:
+            stored = await self._store.read(lambda tx: tx.workers.list_recent(now))
+            self._inherited = {row.name: row.instance_id for row in stored}
+        # The previous writer may have stored something newer than the heartbeats from before this session. That is
+        # impossible for an instance's last heartbeat, which is never repeated.
+        rows = [
+            row
+            for row in self._engine.state.fleet.list_rows()
+            if row.last_heartbeat_at >= self._started_at
+            or (row.state == "leaving" and self._inherited.get(row.name) == row.instance_id)
+        ]
         due = [row for row in rows if _needs_write(row, self._written.get(row.name), now)]
         if not due:
             return

@@ -9,6 +9,7 @@ import pytest
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker, run_sync
 from warrener.api.admin import WorkerView
 from warrener.core.errors import FencedError
+from warrener.core.ids import InstanceId
 from warrener.db.rows.workers import WORKER_RETENTION, WORKER_TABLE_SHARD
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat, HostAttributes
 from warrener_services.gateway.queries.workers import build_worker_views
@@ -118,3 +119,17 @@ def test_new_writer_ignores_heartbeats_from_before_it_started(harness: Scheduler
     table = Table(harness)
     assert table.write() == []
     assert len(table.write(worker.heartbeat())) == 1
+
+
+@pytest.mark.parametrize(("stored_instance", "state"), [(None, "gone"), ("z" * 16, "up")])
+def test_new_writer_records_shutdown_from_before_it_started_unless_worker_has_restarted(
+    harness: SchedulerHarness, table: Table, stored_instance: InstanceId | None, state: str
+) -> None:
+    worker = make_job_worker("a")
+    table.write(worker.heartbeat())
+    harness.deliver(worker.heartbeat(state="leaving"))
+    if stored_instance is not None:
+        (row,) = harness.transact(lambda tx: tx.workers.list_recent(harness.now))
+        harness.transact(lambda tx: tx.workers.save([row._replace(instance_id=stored_instance)]))
+    harness.now += SECOND
+    assert [item.state for item in Table(harness).write()] == [state]
