@@ -257,7 +257,7 @@ class RunQueries(Queries):
         ).all()
 
     def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
-        """Return up to `limit` runs whose ID starts with the prefix, newest first."""
+        """Return up to `limit` runs whose ID starts with the prefix, sorted by ID."""
         return self._fetch_all(
             _to_run_row,
             select(*_COLUMNS)

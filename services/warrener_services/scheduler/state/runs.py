@@ -2,8 +2,8 @@
 
 Operations on large runs span many ticks. A large run is written in chunks when it is created or reopened, and the
 chunks wait here until a tick writes them. Cancelling, pausing or resuming a large run uses a cursor. No index covers
-the unfinished tasks of a run, so a query is only a hint: a final query over all tasks decides whether the operation is
-complete.
+the unfinished tasks of a run, so a query from the start would scan all tasks that were already processed. The cursor is
+only a hint: a final query over all tasks decides whether the operation is complete.
 """
 
 from __future__ import annotations
