@@ -177,12 +177,15 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         circuits,
         subscriptions,
     )
-    for router in (*(module.router for module in modules), *_load_plugin_routers()):
-        app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
+    for module in modules:
+        app.include_router(module.router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
     app.include_router(system.health_router)
     # The public routers include the prefix, because the request guard matches their routes against the full path.
     app.include_router(events.public_router)
     app.include_router(code_packages.public_router)
+    # These must come last. Otherwise they could receive the requests for a public route, which have no token.
+    for router in _load_plugin_routers():
+        app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
     app.add_exception_handler(WarrenerError, _handle_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)
