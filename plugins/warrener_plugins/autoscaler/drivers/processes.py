@@ -4,7 +4,7 @@ Each worker has a number and three files in the pool's directory: a lock file th
 its process ID and start time that it writes itself, and its log. A restarted autoscaler can therefore always find the
 running workers: a held lock means that the worker is alive, and no other process is given its name.
 
-Workers inherit the autoscaler's environment, without the settings that two services cannot share, and with the
+Workers inherit the autoscaler's environment, without its token and the settings that cannot be shared, and with the
 variables from the pool's configuration added.
 """
 
@@ -323,10 +323,14 @@ def _read_start_time(pid: int) -> str | None:
 _PREFIX = "WARRENER_"
 _UNSHARED_VARIABLES = frozenset(
     f"{_PREFIX}{name}{suffix}"
-    for name in ("HEALTH", "WORKER", "AGENT", "AGENT_ADVERTISE", "SEEDS", "JOIN")
+    for name in ("HEALTH", "WORKER", "AGENT", "AGENT_ADVERTISE", "SEEDS", "JOIN", "TOKEN")
     for suffix in ("", FILE_SUFFIX)
 )
-"""Settings that two services on one host cannot share, in particular the Serf agent's directory and port."""
+"""Settings that workers do not inherit.
+
+Two services on one host cannot share a name, or the Serf agent's directory and port. The gateway's token grants every
+permission, and workers do not need it.
+"""
 _DISCOVERED_SETTINGS = ("broker", "store", "gateway")
 """Settings that may have been discovered through gossip if they were not set explicitly."""
 

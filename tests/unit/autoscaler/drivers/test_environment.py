@@ -59,3 +59,9 @@ def test_pool_environment_overrides_all_other_settings() -> None:
     assert make_worker_env({}, environment={"WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1"}) == {
         **POOL_ENV, "WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1",
     }  # fmt: skip
+
+
+@pytest.mark.parametrize("variable", ["WARRENER_TOKEN", "WARRENER_TOKEN_FILE"])
+def test_workers_get_gateway_token_only_if_pool_sets_it(variable: str) -> None:
+    assert make_worker_env({variable: "inherited"}) == POOL_ENV
+    assert make_worker_env({variable: "inherited"}, environment={variable: "own"}) == {**POOL_ENV, variable: "own"}
