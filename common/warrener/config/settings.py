@@ -623,14 +623,17 @@ class Settings(
 
     @classmethod
     def _reject_unknown_variables(cls, environ: Mapping[str, str]) -> None:
-        """Raise `InvalidSettingsError` for unknown `WARRENER_` variables, so that a typo is not silently ignored."""
+        """Raise `InvalidSettingsError` for unknown `WARRENER_` variables, so that a typo is not silently ignored.
+
+        A setting in lower case is rejected too. pydantic would read it, but it would not be hidden from subprocesses.
+        """
         known = _list_variables(cls.model_fields) | _NON_SETTING_VARIABLES
-        unknown = sorted(name for name in environ if name.startswith(_PREFIX) and name not in known)
+        unknown = sorted(name for name in environ.keys() - known if name.startswith(_PREFIX) or name.upper() in known)
         if unknown:  # Most processes have no such variable, and need not scan the installed packages.
             known |= _list_variables(PLUGIN_SETTINGS.list_names())
             unknown = [name for name in unknown if name not in known]
         if unknown:
-            suggestions = [difflib.get_close_matches(name, known, n=1) for name in unknown]
+            suggestions = [difflib.get_close_matches(name.upper(), known, n=1) for name in unknown]
             raise InvalidSettingsError(
                 "\n".join(
                     f"{name}: there is no such setting" + (f"; did you mean {match[0]}?" if match else "")

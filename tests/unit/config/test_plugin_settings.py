@@ -33,3 +33,12 @@ def test_config_show_explains_plugin_setting(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setenv("WARRENER_AUTOSCALER", "rules.yaml")
     output = json.loads(CliRunner().invoke(app, ["config", "show", "autoscaler", "--json"]).stdout)
     assert (output["value"], "autoscaling rules" in output["meaning"]) == ("rules.yaml", True)
+
+
+def test_variable_in_wrong_case_is_not_read_as_setting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only variables in upper case are hidden from the processes that a worker starts."""
+    monkeypatch.setenv("warrener_unrelated", "1")
+    Settings.read()
+    monkeypatch.setenv("warrener_token", "secret")
+    with pytest.raises(InvalidSettingsError, match=r"warrener_token: .* did you mean WARRENER_TOKEN\?"):
+        Settings.read()
