@@ -256,13 +256,22 @@ def load_active_targets(tx: Transaction, cached: ActiveTargets) -> ActiveTargets
     if row is None:
         return NO_ACTIVE_TARGETS
     try:
-        return ActiveTargets(row.version, parse_targets_config(json.loads(row.text)))
+        return ActiveTargets(row.version, parse_targets_config(json.loads(row.text), is_applied=True))
     except InvalidWorkflowError as error:  # The file was written by a later release.
         raise ValueError(f"version {row.version} of the targets file cannot be read: {error}") from error
 
 
-def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format_location) -> TargetsConfig:
-    """Validate a targets file. Raise `InvalidWorkflowError` with all its problems."""
+def parse_targets_config(
+    value: Json, locate: Callable[[JsonPath], str] = format_location, *, is_applied: bool = False
+) -> TargetsConfig:
+    """Validate a targets file. Raise `InvalidWorkflowError` with all its problems.
+
+    Args:
+        value: The content of the file.
+        locate: Formats the location of a problem.
+        is_applied: Whether the gateway has already accepted the file. The plug-ins of its targets are then not loaded,
+            so that a missing one does not make the whole file unreadable.
+    """
     locate = partial(_format_config_location, locate)
     if value is None:
         return EMPTY_TARGETS_CONFIG
@@ -278,7 +287,8 @@ def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format
     found = validate_model(TargetsConfig, _reject_misplaced_fields(value, problems), (), problems)
     _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "applications"), problems)
     for name, target in found.targets.items() if found is not None else ():
-        _validate_type_config(target, ("targets", name), problems)
+        if not is_applied:
+            _validate_type_config(target, ("targets", name), problems)
         if target.accounts and (name == LOCAL_TARGET or len(name) > _MAX_ACCOUNT_TARGET_LENGTH):
             message = f"a target with accounts needs its own name, of at most {_MAX_ACCOUNT_TARGET_LENGTH} characters"
             problems.append(Problem(("targets", name), message))

@@ -25,7 +25,7 @@ def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Problem]
         return
     try:
         with Client(overload_timeout_s=0) as client:
-            targets_config = parse_targets_config(client.get_targets().file) if uses_targets else None
+            targets_config = parse_targets_config(client.get_targets().file, is_applied=True) if uses_targets else None
             limits = client.list_limits() if definition.limits else []
     except WarrenerError as error:
         reason = "the gateway is unavailable" if isinstance(error, UnavailableError) else str(error)

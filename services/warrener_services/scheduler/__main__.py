@@ -19,6 +19,7 @@ from warrener.db.base import RestorePoint
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.signing import read_keys
+from warrener.plugins import PluginError
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.service import run_service
 from warrener.runtime.watchdog import monitor_service
@@ -31,10 +32,26 @@ from warrener_services.scheduler.loop.service import SchedulerService
 log = structlog.get_logger(__name__)
 
 
+def choose_placement_strategy(settings: Settings) -> str:
+    """Return the name of the placement strategy to use. The default is optional, and falls back to `greedy`.
+
+    Raises:
+        PluginError: If a strategy that was set explicitly cannot be loaded.
+    """
+    try:
+        get_placement_strategy(settings.placement_strategy)
+    except PluginError as error:
+        if "placement_strategy" in settings.model_fields_set:
+            raise
+        log.warning("cannot load the default placement strategy, placing tasks greedily", reason=str(error))
+        return "greedy"
+    return settings.placement_strategy
+
+
 async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run the scheduler until it is cancelled."""
     name = settings.worker or f"scheduler-{settings.host}"
-    get_placement_strategy(settings.placement_strategy)  # This reports a missing plug-in at startup.
+    placement_strategy = choose_placement_strategy(settings)
     keys = read_keys(settings.keys_dir)
     async with (
         open_store(settings.store_url) as store,
@@ -62,7 +79,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             name,
             settings.shard_lease,
             settings.site_lost_after,
-            placement_strategy=settings.placement_strategy,
+            placement_strategy=placement_strategy,
         )
         archive = ArchiveWriter(settings.archive_dir, name)
         await SchedulerService(

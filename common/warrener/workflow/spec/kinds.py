@@ -292,7 +292,9 @@ class EnvSpec(KindSpec):
     """An environment to build or reuse, defined by a list of packages or by a lock file."""
 
     manager: Annotated[str, StringConstraints(max_length=64), AfterValidator(_validate_manager)] = Field(
-        default="venv", json_schema_extra=lambda schema: schema.update(enum=[*ENVIRONMENT_BUILDERS.list_names()])
+        default="venv",
+        validate_default=True,
+        json_schema_extra=lambda schema: schema.update(enum=[*ENVIRONMENT_BUILDERS.list_names()]),
     )
     """The environment builder. Plug-ins can add others."""
     requirements: tuple[Annotated[str, AfterValidator(_validate_requirement)], ...] = Field(

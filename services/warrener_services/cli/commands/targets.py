@@ -75,7 +75,7 @@ def list_targets(*, as_json: JsonOption = False) -> None:
 
     with open_client() as client:
         found = client.get_targets()
-    targets_config = parse_targets_config(found.file)
+    targets_config = parse_targets_config(found.file, is_applied=True)
     if as_json:
         print_json(found)
         return
@@ -134,7 +134,7 @@ def show(name: TargetArgument, *, as_json: JsonOption = False) -> None:
 
     with open_client() as client:
         file = client.get_targets().file
-    names = _list_target_names(parse_targets_config(file))
+    names = _list_target_names(parse_targets_config(file, is_applied=True))
     if name not in names:
         raise NotFoundError(f"there is no target {format_name(name)!r}{suggest_name(name, names)}")
     applications = {
