@@ -102,6 +102,20 @@ def test_setup_installs_from_index_configured_for_pip(
     assert list(checkout.glob(".venv/lib/*/site-packages/probe.py")), done.stderr
 
 
+def test_setup_reinstalls_whenever_entry_points_change(checkout: Path) -> None:
+    """This includes a change back to an earlier state, as when switching between branches."""
+    (checkout / NEEDED[1]).write_text('import sys; print(*sys.argv, file=open("uv.log", "a"))')
+    (checkout / "requirements/test.lock").touch()
+
+    def count_installs(project: str, component: str) -> int:
+        (checkout / "pyproject.toml").write_text(project)
+        subprocess.run([checkout / "scripts/setup", component], env={"PATH": "/usr/bin:/bin"}, check=True)
+        return (checkout / "uv.log").read_text().count("-e .")
+
+    steps = [("a", "test"), ("a", "run"), ("a", "test"), ("b", "run"), ("a", "test")]
+    assert [count_installs(*step) for step in steps] == [1, 2, 2, 3, 4]
+
+
 def test_exported_commit_uses_same_package_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     repository = tmp_path / "repository"
     (repository / "scripts").mkdir(parents=True)
