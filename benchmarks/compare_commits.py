@@ -35,8 +35,7 @@ def main(args: Sequence[str]) -> int:
     commit = resolve_commit(options.against_commit)
     with tempfile.TemporaryDirectory(prefix="warrener-commit-") as name:
         commit_dir = export_commit(commit, Path(name))
-        # The benchmarks import Warrener's internal modules, which had other names before `benchmarks/` existed.
-        use_own_benchmarks = options.own_measure or not (commit_dir / "benchmarks").is_dir()
+        use_own_benchmarks = options.own_measure or not can_import_benchmarks(commit_dir)
         if use_own_benchmarks:
             _log(f"{commit} is measured with its own benchmarks")
         benchmarks_dir = commit_dir if use_own_benchmarks else _ROOT
@@ -92,6 +91,13 @@ def find_benchmark_package(checkout: Path) -> tuple[str, Path]:
     return "benches", checkout / "scripts"
 
 
+def can_import_benchmarks(library: Path) -> bool:
+    """Return whether an exported commit has the modules and packages that this checkout's benchmarks import."""
+    args = [get_python(library), "-P", "-c", "import benchmarks.__main__"]
+    environ = {**os.environ, "PYTHONPATH": str(_ROOT)}
+    return subprocess.run(args, env=environ, check=False, capture_output=True).returncode == 0
+
+
 def _run_benchmark(library: Path, benchmarks_dir: Path, bench: Sequence[str]) -> ResultLines:
     module, path = find_benchmark_package(benchmarks_dir)
     running = subprocess.Popen(
@@ -133,7 +139,7 @@ def _parse_options(args: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
         "--own-measure",
         action="store_true",
         help="measure the commit with its own benchmarks, "
-        "not with those of this checkout (automatic for commits that have no benchmarks/ directory)",
+        "not with those of this checkout (automatic if the commit cannot import them)",
     )
     options, bench = parser.parse_known_args(args)
     if options.rounds < MIN_ROUNDS:

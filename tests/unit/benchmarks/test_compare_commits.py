@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from benchmarks.__main__ import main
-from benchmarks.compare_commits import EXIT_GOAL_MISSED, compare_results, find_benchmark_package
+from benchmarks.compare_commits import EXIT_GOAL_MISSED, can_import_benchmarks, compare_results, find_benchmark_package
 
 
 def lines(*tasks_per_s: float) -> list[list[dict[str, object]]]:
@@ -63,3 +65,8 @@ def test_a_missed_goal_sets_the_exit_code(metrics: dict[str, bool], code: int, m
     monkeypatch.setattr("benchmarks.__main__.configure_logs", lambda _: None)
     monkeypatch.setattr("sys.argv", ["bench", "place"])
     assert main() == code
+
+
+def test_commit_that_lacks_imported_modules_cannot_use_current_benchmarks(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / ".venv"], check=True)
+    assert not can_import_benchmarks(tmp_path)
