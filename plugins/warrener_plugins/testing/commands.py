@@ -20,7 +20,7 @@ from warrener_services.cli.groups import COMMANDS, ExtensibleGroup
 _HEAVY_MODULES = ("asyncio", "httpx", "jinja2", "pydantic", "sqlalchemy", "yaml")
 
 
-class CommandConformance:
+class CommandSuite:
     """Tests that a command or group works in the CLI and follows its conventions. Override the fixture `name`."""
 
     @pytest.fixture

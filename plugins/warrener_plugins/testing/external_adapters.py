@@ -17,7 +17,7 @@ from warrener.messages.sensors import SensorResult
 AdapterFactory = Callable[[], ExternalAdapter]
 
 
-class ExternalAdapterConformance:
+class ExternalAdapterSuite:
     """Tests that an adapter keeps the contract of `ExternalAdapter`, against a real or simulated external system.
 
     Override the fixtures `create_adapter`, `short_job_args` and `long_job_args`. Each call goes to a new adapter,

@@ -12,7 +12,7 @@ from warrener.workflow.loader import load_workflow
 from warrener_plugins.importers.base import IMPORTERS, Importer, ImportRequest, ImportStatus
 
 
-class ImporterConformance:
+class ImporterSuite:
     """Tests that an importer keeps the contract of `Importer`. Override the fixtures `name` and `sample`."""
 
     @pytest.fixture
