@@ -166,9 +166,8 @@ class OccurrenceView(ResponseModel):
     logical_time: UtcDatetime
     offset_s: Int64 = Field(description="The UTC offset of the schedule's time zone at that time, in seconds.")
     tz: LongString = Field(description="The version of the tz database.")
-    origin: LongString = Field(
-        description="What created the occurrence: clock (the schedule), manual (a manual trigger), or backfill:ID."
-    )
+    origin_type: LongString = Field(description="What created the occurrence: schedule, backfill or manual.")
+    backfill: LongString | None = Field(default=None, description="The ID of the backfill that created it, if any.")
     version: Int64
     state: LongString
     reason: LongString | None = None

@@ -585,7 +585,7 @@ schedule_refreshes = Table(
 occurrences = _build_table(
     "occurrences",
     OccurrenceRow,
-    ["schedule", "logical_time", "origin"],
+    ["schedule", "logical_time", "origin", "origin_type"],
     Index("occurrences_at", "at"),
     _build_partial_index("occurrences_waiting", IS_WAITING, "schedule", "logical_time"),
 )

@@ -37,7 +37,6 @@ from warrener.core.validation import find_non_json, format_name, format_problems
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import (
-    MANUAL_ORIGIN_PREFIX,
     SCHEDULE_ORIGIN,
     BackfillRow,
     DeploymentRow,
@@ -159,7 +158,7 @@ async def trigger_run(gateway: GatewayContext, name: str, request: TriggerReques
     if schedule is not None and schedule.max_active is not None:
         run.waits_for = "origin"
     zone = get_timezone("UTC") if schedule is None else schedule.zone
-    occurrence = new_occurrence(deployed, logical_time, MANUAL_ORIGIN_PREFIX + run.id, zone, now)
+    occurrence = new_occurrence(deployed, logical_time, zone, now, origin_type="manual", origin=run.id)
     occurrence = occurrence._replace(state=OccurrenceState.STARTED, run=run.id, detail=f"by {request.by}")
     return (await admit_submission(gateway, replace(submission, occurrences=[occurrence]))).runs[0]
 
@@ -262,12 +261,9 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
     runs = tx.runs.load([item.run for item in occurrences if item.run is not None])
 
     def view(occurrence: OccurrenceRow) -> OccurrenceView:
-        if occurrence.origin == SCHEDULE_ORIGIN:
-            origin = "clock"
-        else:
-            origin = "manual" if occurrence.origin.startswith(MANUAL_ORIGIN_PREFIX) else f"backfill:{occurrence.origin}"
+        backfill = occurrence.origin if occurrence.origin_type == "backfill" else None
         state = runs[occurrence.run].state if occurrence.run in runs else occurrence.run_state
-        return OccurrenceView.from_row(occurrence, origin=origin, run_state=state)
+        return OccurrenceView.from_row(occurrence, backfill=backfill, run_state=state)
 
     return OccurrencePage(
         occurrences=build_views(occurrences, view),

@@ -14,12 +14,12 @@ from warrener.core.timezones import get_timezone
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
 from warrener.db.rows.runs import DefinitionRow
-from warrener.db.rows.schedules import MANUAL_ORIGIN_PREFIX, SCHEDULE_ORIGIN, BackfillRow, DeploymentRow, new_occurrence
+from warrener.db.rows.schedules import BackfillRow, DeploymentRow, new_occurrence
 
 NAME = "default/w"
 FIRST = DeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
 TIMES = [NOW.replace(microsecond=0) + n * timedelta(hours=5) for n in range(6)]
-OCCURRENCES = [new_occurrence(FIRST, item, SCHEDULE_ORIGIN, get_timezone("UTC"), NOW) for item in TIMES]
+OCCURRENCES = [new_occurrence(FIRST, item, get_timezone("UTC"), NOW) for item in TIMES]
 
 
 async def write(store: Store, changes: ChangeSet) -> None:
@@ -67,7 +67,11 @@ async def test_rule_at_given_time_comes_from_version_deployed_then(store: Store)
 
 async def test_times_with_runs_include_only_scheduled_and_backfilled_runs(store: Store) -> None:
     started = [occurrence._replace(run=RUN) for occurrence in OCCURRENCES]
-    more = [started[1]._replace(origin="b"), started[2]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), OCCURRENCES[3]]
+    more = [
+        started[1]._replace(origin_type="backfill", origin="b"),
+        started[2]._replace(origin=RUN, origin_type="manual"),
+        OCCURRENCES[3],
+    ]
     await write(store, ChangeSet(schedules=ScheduleChanges(occurrences=[*started[:2], *more, *started[4:]])))
     span = NAME, TIMES[1], TIMES[5]
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 9)) == [TIMES[1], TIMES[4]]
@@ -86,7 +90,8 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
     failed = make_run_row("b", origin="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
     runs = [make_run_row("a", origin="b"), failed, make_run_row("c")]
     occurrences = [
-        occurrence._replace(origin="b", run=run.id) for occurrence, run in zip(OCCURRENCES, runs[:2], strict=False)
+        occurrence._replace(origin_type="backfill", origin="b", run=run.id)
+        for occurrence, run in zip(OCCURRENCES, runs[:2], strict=False)
     ]
     backfill.started = 2
     await write(
@@ -102,7 +107,9 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
     await write(
         store,
         ChangeSet(
-            schedules=ScheduleChanges(occurrences=[OCCURRENCES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)])
+            schedules=ScheduleChanges(
+                occurrences=[OCCURRENCES[1]._replace(origin_type="backfill", origin="a", run=runs[2].id, at=NOW + DAY)]
+            )
         ),
     )
     assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == set()
@@ -113,7 +120,7 @@ async def test_compaction_keeps_counts_and_which_times_have_run(store: Store) ->
     started = [item._replace(state="started", run=RUN) for item in OCCURRENCES]
     others = [
         OCCURRENCES[2]._replace(state="skipped"),
-        started[3]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN),
+        started[3]._replace(origin=RUN, origin_type="manual"),
         OCCURRENCES[4],
     ]
     await write(

@@ -44,8 +44,6 @@ from warrener.db.queries.base import (
     to_shard_tuple,
 )
 from warrener.db.rows.schedules import (
-    MANUAL_ORIGIN_PREFIX,
-    SCHEDULE_ORIGIN,
     BackfillDesiredState,
     BackfillRow,
     CompactedDay,
@@ -74,10 +72,10 @@ from warrener.db.tables import (
 from warrener.scheduling.timetables.schedule import NEVER_DUE
 
 _DAY_BITMAP_BYTES = DAY // SECOND // 8
-_OCCURRENCE_KEY = ("schedule", "logical_time", "origin")
+_OCCURRENCE_KEY = ("schedule", "logical_time", "origin", "origin_type")
 _RUN_STATE = func.coalesce(runs.c.state, occurrences.c.run_state)
 _OCCURRENCES_WITH_RUNS = occurrences.outerjoin(runs, runs.c.id == occurrences.c.run)
-_IS_NOT_MANUAL = ~occurrences.c.origin.startswith(MANUAL_ORIGIN_PREFIX)
+_IS_NOT_MANUAL = occurrences.c.origin_type != "manual"
 _HAS_RUN = occurrences.c.run.is_not(None) & _IS_NOT_MANUAL
 """The condition that the schedule or a backfill started a run for an occurrence."""
 _SELECT_WAITING = (
@@ -138,7 +136,7 @@ class OccurrenceQueries(Queries):
     def get_first_scheduled_time(self, schedule: str) -> datetime | None:
         """Return the earliest logical time at which the schedule itself fired, including compacted history."""
         uncompacted = select(occurrences.c.logical_time).where(
-            occurrences.c.schedule == schedule, occurrences.c.origin == SCHEDULE_ORIGIN
+            occurrences.c.schedule == schedule, occurrences.c.origin_type == "schedule"
         )
         at = compacted_occurrences.c
         days = select(at.first_clock_at).where(at.schedule == schedule, at.first_clock_at.is_not(None))
@@ -192,6 +190,7 @@ class OccurrenceQueries(Queries):
         conditions = (
             occurrences.c.schedule == backfill.deployed.schedule,
             occurrences.c.origin == backfill.id,
+            occurrences.c.origin_type == "backfill",
             _RUN_STATE.is_not(None),
         )
         query = query.where(*conditions, occurrences.c.logical_time.between(backfill.begins_at, backfill.ends_at))
@@ -233,10 +232,10 @@ class OccurrenceQueries(Queries):
             (0, 0, 0) if old is None else (old.started, old.skipped, _decompress_bitmap(old.seconds))
         )
         skipped_seconds = 0 if old is None else _decompress_bitmap(old.skipped_seconds)
-        clock_times = [old and old.first_clock_at, *(row.logical_time for row in rows if row.origin == SCHEDULE_ORIGIN)]
+        clock_times = [old and old.first_clock_at, *(row.logical_time for row in rows if row.origin_type == "schedule")]
         for row in rows:
             started, skipped = started + (row.run is not None), skipped + (row.run is None)
-            if row.run is not None and not row.origin.startswith(MANUAL_ORIGIN_PREFIX):
+            if row.run is not None and row.origin_type != "manual":
                 seconds |= _get_second_bit(row.logical_time)
             elif row.run is None and row.reason not in NEVER_DUE:
                 skipped_seconds |= _get_second_bit(row.logical_time)

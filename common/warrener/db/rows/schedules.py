@@ -20,11 +20,10 @@ from warrener.core.timezones import SECOND, TZ_VERSION
 
 COMPACT_AFTER = timedelta(days=90)
 SCHEDULE_ORIGIN = ""
-"""The origin of the occurrences that a schedule creates itself. A backfill uses its ID as the origin."""
-MANUAL_ORIGIN_PREFIX = "manual:"
-"""The origin of a manually triggered occurrence is this prefix followed by the ID of its run."""
+"""The `origin` of the occurrences and runs that a schedule creates itself. A schedule has no ID of its own."""
 BACKFILL_CLASS = "batch"
 
+OriginType = Literal["schedule", "backfill", "manual"]
 BackfillDesiredState = Literal["running", "paused", "cancelled"]
 
 
@@ -95,11 +94,13 @@ class OccurrenceRow(NamedTuple):
     """The decision for one logical time of a schedule.
 
     `offset_s` is the UTC offset of the schedule's time zone, according to version `tz` of the time zone database.
+    `origin` is the ID of the backfill or of the manually triggered run, depending on `origin_type`.
     """
 
     schedule: str
     logical_time: datetime
     origin: str
+    origin_type: OriginType
     offset_s: int
     tz: str
     version: int
@@ -115,11 +116,19 @@ class OccurrenceRow(NamedTuple):
 
 
 def new_occurrence(
-    deployed: DeploymentRow, logical_time: datetime, origin: str, zone: ZoneInfo, now: datetime
+    deployed: DeploymentRow,
+    logical_time: datetime,
+    zone: ZoneInfo,
+    now: datetime,
+    *,
+    origin_type: OriginType = "schedule",
+    origin: str = SCHEDULE_ORIGIN,
 ) -> OccurrenceRow:
     """Create an occurrence in the `waiting` state."""
     offset = logical_time.astimezone(zone).utcoffset() or timedelta()
-    return OccurrenceRow(deployed.schedule, logical_time, origin, offset // SECOND, TZ_VERSION, deployed.version, now)
+    return OccurrenceRow(
+        deployed.schedule, logical_time, origin, origin_type, offset // SECOND, TZ_VERSION, deployed.version, now
+    )
 
 
 class CompactedDay(NamedTuple):

@@ -163,9 +163,9 @@ def _format_stored_time(occurrence: OccurrenceView) -> str:
 
 
 def _list_occurrence_notes(occurrence: OccurrenceView) -> Iterator[str]:
-    if occurrence.origin.startswith("backfill:"):
-        yield occurrence.origin.replace(":", " ")
-    reason = "triggered" if occurrence.origin == "manual" else (occurrence.reason or "").replace("_", " ")
+    if occurrence.backfill is not None:
+        yield f"backfill {occurrence.backfill}"
+    reason = "triggered" if occurrence.origin_type == "manual" else (occurrence.reason or "").replace("_", " ")
     if reason:
         yield (" " if (occurrence.detail or "").startswith("by ") else ": ").join(
             filter(None, (reason, occurrence.detail))

@@ -16,6 +16,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
+from warrener.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener.db.rows.tasks import AttemptRow, TaskRow, list_failed_tries
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.messages.usage import ProgressSnapshot
@@ -187,7 +188,7 @@ def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -
     if run.waits_for == "origin":
         bound = (
             f"its backfill or trigger allows {run.origin_max} in parallel"
-            if run.origin
+            if run.origin != SCHEDULE_ORIGIN
             else "limited by its schedule's `overlap` policy"
         )
         active = ", ".join(sorted(item.id for item in others)[:3]) or "none"

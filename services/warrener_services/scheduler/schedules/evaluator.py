@@ -194,7 +194,7 @@ class ScheduleEvaluator:
             self._tick.alert(_build_alert(row.deployed, "has caught up", resolved=True))
 
     def _build_occurrence(self, logical_time: datetime) -> OccurrenceRow:
-        return new_occurrence(self._row.deployed, logical_time, SCHEDULE_ORIGIN, self._schedule.zone, self._now)
+        return new_occurrence(self._row.deployed, logical_time, self._schedule.zone, self._now)
 
     def _alert_lagging(self, message: str) -> None:
         if not self._row.is_lagging:
@@ -222,7 +222,7 @@ def _find_superseded_time(row: ScheduleRow) -> datetime | None:
 def _skip_superseded_times(batch: OccurrenceBatch, row: ScheduleRow, zone: ZoneInfo) -> None:
     """Record a single skipped occurrence for all unprocessed times of the old timetable."""
     if (logical_time := _find_superseded_time(row)) is not None:
-        occurrence = new_occurrence(row.deployed, logical_time, SCHEDULE_ORIGIN, zone, batch.tick.now)
+        occurrence = new_occurrence(row.deployed, logical_time, zone, batch.tick.now)
         batch.skip(
             occurrence,
             OccurrenceReason.CHANGED,
@@ -264,7 +264,9 @@ def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: Backfil
     times = _list_next_times(batch, backfill, schedule)
     excluded = _find_excluded_times(batch, backfill, times)
     for logical_time in times:
-        occurrence = new_occurrence(backfill.deployed, logical_time, backfill.id, schedule.zone, now)
+        occurrence = new_occurrence(
+            backfill.deployed, logical_time, schedule.zone, now, origin_type="backfill", origin=backfill.id
+        )
         if logical_time in excluded:
             # Record nothing with `only_failed`, or a wait on a time window would treat a time without a run as skipped.
             if not backfill.only_failed:

@@ -15,7 +15,6 @@ from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import (
     BACKFILL_CLASS,
-    SCHEDULE_ORIGIN,
     BackfillRow,
     DeploymentRow,
     OccurrenceRow,
@@ -152,7 +151,7 @@ class OccurrenceBatch:
             run.origin_max, run.when_full = backfill.parallel, None
             run.retry_class = None if backfill.task_class else ""
         run.deadline_base_at = (
-            occurrence.logical_time if occurrence.origin == SCHEDULE_ORIGIN and occurrence.reason is None else None
+            occurrence.logical_time if occurrence.origin_type == "schedule" and occurrence.reason is None else None
         )
         return run
 
