@@ -174,6 +174,8 @@ class ConsumerRow(NamedTuple):
     blocked: str = ""
     counts: str = "{}"
     recent: str = "{}"
+    is_stalled: bool = False
+    """Whether the consumer is blocked by something that may last. `blocked` describes it, but only for people."""
 
 
 class DeliveryOutcome(StrEnum):
@@ -217,6 +219,8 @@ class PendingBatchRow(NamedTuple):
     due_at: datetime | None
     superseded: str = "[]"
     """The earlier values of `offsets` as a JSON list, oldest first. They are used again if a version is retracted."""
+    is_quorum: bool = False
+    """Whether the entries are waiting for the other data sets of their trigger to be announced."""
 
 
 class WaitRow(NamedTuple):

@@ -23,7 +23,7 @@ from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.partitions import rank_version_state
 from warrener.workflow.spec.triggers import get_quorum
 from warrener_services.scheduler.events.consumer_actions import (
-    BLOCKED_BY_LAST_RUN,
+    BlockReason,
     ConsumerActions,
     ParsedEntry,
     RunFactoryState,
@@ -64,9 +64,10 @@ class PendingBatches:
         size: int = 0,
         *,
         superseded: Sequence[Sequence[int]] = (),
+        is_quorum: bool = False,
     ) -> None:
         self._current[key] = PendingBatchRow(
-            self._consumer, key, dump_json(offsets), size, at, due_at, dump_json(superseded)
+            self._consumer, key, dump_json(offsets), size, at, due_at, dump_json(superseded), is_quorum
         )
         if due_at is not None:
             heappush(self._due, (due_at, key))
@@ -96,7 +97,7 @@ class PendingBatches:
 
 
 ENTRY_BATCH_SIZE = 500
-_QUORUM_KEY_PREFIX, _LATEST_KEY = "quorum:", "latest"
+_LATEST_KEY = "latest"
 _MAX_FALLBACKS = 100
 """The maximum number of superseded announcements that are kept in case the newer ones are retracted."""
 _MAX_BATCH_BYTES = 256 * 1024
@@ -123,7 +124,8 @@ class EventConsumer:
         """The latest event for each key that was not a duplicate."""
         self._revived = 0
         """The number of entries that an earlier pass counted as superseded and that get a new outcome in this one."""
-        self._blocked, self._retry_at = "", journal.now
+        self._blocked: BlockReason | None = None
+        self._retry_at = journal.now
 
     def process(self) -> None:
         """Process the next journal entries, and the pending batches that fall due between them."""
@@ -144,7 +146,8 @@ class EventConsumer:
             self._row._replace(
                 offset=self._offset,
                 due_at=due_at if is_done else self._retry_at,
-                blocked=self._blocked,
+                blocked=self._blocked.message if self._blocked else "",
+                is_stalled=self._blocked is not None and not self._blocked.is_brief,
                 last_run=next((run.id for run in reversed(self._actions.runs)), self._row.last_run),
                 counts=dump_json(counts),
                 recent=dump_json({name: [*timestamps] for name, timestamps in self._rate_windows.items()}),
@@ -182,7 +185,7 @@ class EventConsumer:
         """Return the entries to replay, or else those after the consumer's offset, and whether no more remain."""
         rows = self._journal.rows
         name = self._row.name
-        limit = 1 if self._row.blocked not in ("", BLOCKED_BY_LAST_RUN) else ENTRY_BATCH_SIZE
+        limit = 1 if self._row.is_stalled else ENTRY_BATCH_SIZE
         if replayed := rows.deliveries.find(limit // 10 + 1, consumer=name, outcome=DeliveryOutcome.REPLAYED):
             entries, page_ends = rows.entries.list_where_in("offset", (item.offset for item in replayed)), [0]
             rows.deliveries.delete(
@@ -269,7 +272,7 @@ class EventConsumer:
 
     def _add_to_quorum(self, parsed: ParsedEntry) -> None:
         """Hold an announcement until enough of the trigger's data sets have been announced for its key."""
-        rule, key, at = self._rule, f"{_QUORUM_KEY_PREFIX}{parsed.key}", parsed.entry.at
+        rule, key, at = self._rule, f"quorum:{parsed.key}", parsed.entry.at
         row = self._pending_batches.get(key)
         members = self._load_valid_entries(get_batch_offsets(row))
         replaced = [member for member in members if member.patterns == parsed.patterns]
@@ -282,7 +285,7 @@ class EventConsumer:
         else:
             at = at if row is None else row.at
             self._pending_batches.hold(
-                key, _list_offsets(members), at, at + rule["wait"] * SECOND if "wait" in rule else None
+                key, _list_offsets(members), at, at + rule["wait"] * SECOND if "wait" in rule else None, is_quorum=True
             )
 
     def _add_to_batch(self, group: Sequence[ParsedEntry], at: datetime) -> None:
@@ -316,18 +319,17 @@ class EventConsumer:
 
     def _flush_batch(self, row: PendingBatchRow) -> bool:
         """Release a pending batch. Return False if the consumer is blocked."""
-        is_quorum = row.key.startswith(_QUORUM_KEY_PREFIX)
-        if not is_quorum and self._is_blocked():
+        if not row.is_quorum and self._is_blocked():
             return False
         self._pending_batches.remove(row.key)
         entries = self._load_valid_entries(get_batch_offsets(row))
-        if is_quorum and _count_datasets(entries) < get_quorum(self._rule):
+        if row.is_quorum and _count_datasets(entries) < get_quorum(self._rule):
             self._record_outcome(
                 entries,
                 DeliveryOutcome.INCOMPLETE,
                 f"only {_count_datasets(entries)} of the data sets arrived before `wait` expired",
             )
-        elif is_quorum:
+        elif row.is_quorum:
             self._add_to_batch(entries, row.due_at or row.at)
         elif entries := self._filter_complete(entries) or self._fall_back(row):
             try:
@@ -363,11 +365,11 @@ class EventConsumer:
     def _is_blocked(self) -> bool:
         now = self._journal.now
         if (free_at := self._get_next_allowed_at("throttle", now)) > now:
-            self._blocked, self._retry_at = "its throttle rate limit is reached", free_at
+            self._blocked, self._retry_at = BlockReason("its throttle rate limit is reached"), free_at
         elif block_reason := self._actions.get_block_reason():
             self._blocked = block_reason
-            self._retry_at = now + (_SHORT_RETRY_DELAY if block_reason == BLOCKED_BY_LAST_RUN else SECOND)
-        return bool(self._blocked)
+            self._retry_at = now + (_SHORT_RETRY_DELAY if block_reason.is_brief else SECOND)
+        return self._blocked is not None
 
     def _get_next_allowed_at(self, name: str, at: datetime) -> datetime:
         """Return the earliest time, at or after `at`, at which the named rate limit allows another event."""

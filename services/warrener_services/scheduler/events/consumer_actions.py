@@ -132,9 +132,15 @@ def _evaluate_key(
     return key
 
 
-BLOCKED_BY_LAST_RUN = "its previous run has not started yet"
 _RUN_COST, _NOTIFICATION_COST, _COPY_CHARACTER_COST = 500_000, 50_000, 50
 _MAX_NOTIFICATIONS = 1_000
+
+
+class BlockReason(NamedTuple):
+    """Why a consumer cannot start its next run, and whether that normally ends within a scheduler tick."""
+
+    message: str
+    is_brief: bool = False
 
 
 @dataclass(slots=True)
@@ -159,7 +165,7 @@ class ConsumerActions:
         self._reads: list[DatasetReadRow] = []
         self._announced: list[Announcement] = []
 
-    def get_block_reason(self) -> str | None:
+    def get_block_reason(self) -> BlockReason | None:
         """Return the reason why the next run has to wait, or None.
 
         This keeps a flood of events in the journal, instead of turning it into runs that delay other users' runs.
@@ -168,12 +174,13 @@ class ConsumerActions:
             return None
         last = self._last_run
         if last is not None and last.state == RunState.ACCEPTED and not last.blocked:
-            return BLOCKED_BY_LAST_RUN
+            return BlockReason("its previous run has not started yet", is_brief=True)
         if self._is_latest and (active := self._unfinished_runs):
-            return f"run {active[0]} is still active (consume: latest)"
+            return BlockReason(f"run {active[0]} is still active (consume: latest)")
         owner, run_factory = self._deployed[0], self._run_factory
         max_queued = run_factory.active_policy.policy.get_quota(owner).max_queued
-        return run_factory.quota_tracker.try_admit(self._journal.tx, owner, 1, max_queued, self._journal.now)
+        rejection = run_factory.quota_tracker.try_admit(self._journal.tx, owner, 1, max_queued, self._journal.now)
+        return BlockReason(rejection) if rejection else None
 
     def apply(self, entries: Sequence[ParsedEntry]) -> RunId | None:
         """Apply the consumer's action to the entries, and return the ID of the run that it starts, if any.

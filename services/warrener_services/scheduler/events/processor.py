@@ -356,6 +356,8 @@ def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None
         end_wait(journal, waits, wait._replace(progress="[]"), ConditionResult(WakeReason.REJECTED, message))
         waits.save()
     for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():
-        rows.consumers.put(consumer._replace(due_at=journal.now + _QUARANTINE_DURATION, blocked=message))
+        rows.consumers.put(
+            consumer._replace(due_at=journal.now + _QUARANTINE_DURATION, blocked=message, is_stalled=True)
+        )
         name = consumer.name
     journal.add_alert(Alert(AlertKind.ROW_QUARANTINED, name, f"{name}: {message}", excerpt=excerpt))
