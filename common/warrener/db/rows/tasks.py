@@ -198,6 +198,8 @@ class AttemptRow:
     cause: str | None = None
     message: str | None = None
     exit_code: int | None = None
+    was_circuit_open: bool = False
+    """Whether the attempt found its target down while the target was already known to be down for all tasks."""
 
 
 def list_failed_tries(row: TaskRow, attempts: Sequence[AttemptRow]) -> Sequence[FailureNames]:

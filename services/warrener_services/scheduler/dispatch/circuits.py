@@ -15,7 +15,6 @@ from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.usage import ProgressReport
 from warrener.scheduling.circuits import Circuit, get_circuit_name
-from warrener_services.scheduler.lifecycle.waits import repeat_attempt
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_TARGET_FAULTS = 10
@@ -24,7 +23,6 @@ MAX_TARGET_FAULTS = 10
 The target evidently works for other tasks in that case, so the fault lies with the task.
 """
 _FAULT_RETRY_DELAY = timedelta(seconds=2)
-_CIRCUIT_OPEN_PREFIX = "its circuit is open: "
 
 
 def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
@@ -98,21 +96,11 @@ def handle_target_down(tick: Tick, row: TaskRow, message: str) -> bool:
         last = takewhile(
             lambda attempt: attempt.transition == Transition.REPEAT, reversed(tick.tx.tasks.list_attempts(row.ref))
         )
-        if (
-            sum(
-                attempt.cause == FailureCause.TARGET_DOWN
-                and not (attempt.message or "").startswith(_CIRCUIT_OPEN_PREFIX)
-                for attempt in last
-            )
-            + 1
-            >= MAX_TARGET_FAULTS
-        ):
+        faults = sum(attempt.cause == FailureCause.TARGET_DOWN and not attempt.was_circuit_open for attempt in last)
+        if faults + 1 >= MAX_TARGET_FAULTS:
             return False
-    repeat_attempt(
-        tick,
-        row,
-        FailureCause.TARGET_DOWN,
-        _CIRCUIT_OPEN_PREFIX * bool(circuit.opened_at) + message,
-        _FAULT_RETRY_DELAY,
-    )
+    is_open = circuit.opened_at is not None
+    message = f"its circuit is open: {message}" if is_open else message
+    tick.record_attempt(row, Transition.REPEAT, FailureCause.TARGET_DOWN, message, was_circuit_open=is_open)
+    tick.schedule_attempt(row, Transition.REPEAT, tick.now + _FAULT_RETRY_DELAY)
     return True

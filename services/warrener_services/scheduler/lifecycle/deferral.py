@@ -52,12 +52,12 @@ def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) ->
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
     elif hit is None:
         tick.update_wait_state(row, cache_attempt=None, inputs_digest=compute_short_digest(str(report.output)))
-        repeat_attempt(tick, row, None, "its inputs were hashed for the cache key")
+        repeat_attempt(tick, row, "its inputs were hashed for the cache key")
     elif is_done:
         succeed_task(tick, row, Transition.SUCCEED, output=hit.output, cause=None, message=hit.message)
     else:
         tick.update_wait_state(row, cache_attempt=None)
-        repeat_attempt(tick, row, None, f"cache miss: {report.message}")
+        repeat_attempt(tick, row, f"cache miss: {report.message}")
     return True
 
 

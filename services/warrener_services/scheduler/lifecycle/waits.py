@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -283,9 +282,7 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
         return False
 
 
-def repeat_attempt(
-    tick: Tick, row: TaskRow, cause: FailureCause | None, message: str, delay: timedelta = timedelta()
-) -> None:
+def repeat_attempt(tick: Tick, row: TaskRow, message: str) -> None:
     """End an attempt without counting it as a try, and schedule another one."""
-    tick.record_attempt(row, Transition.REPEAT, cause, message)
-    tick.schedule_attempt(row, Transition.REPEAT, tick.now + delay)
+    tick.record_attempt(row, Transition.REPEAT, None, message)
+    tick.schedule_attempt(row, Transition.REPEAT, tick.now)

@@ -236,7 +236,7 @@ class Tick:
 
     def record_attempt(
         self, row: TaskRow, transition: Transition, cause: str | None, message: str, exit_code: int | None = None,
-        *, worker: WorkerName | None = None,
+        *, worker: WorkerName | None = None, was_circuit_open: bool = False,
     ) -> None:  # fmt: skip
         """Add a task's current attempt to the history, before the task gets another attempt."""
         if transition is not Transition.REQUEUE:
@@ -254,6 +254,7 @@ class Tick:
                 cause,
                 message,
                 exit_code,
+                was_circuit_open,
             )
         )
 
