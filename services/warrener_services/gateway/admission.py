@@ -70,7 +70,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     violations += warnings if submission.strict else ()
     if submission.definition.package is not None:
         violations += await gateway.read(lambda tx: check_code_package(tx, submission.definition))
-    if submission.rows[0].notify is not None:
+    if submission.rows[0].notifies_owner:
         warnings += await gateway.read(lambda tx: check_notify_address(tx, submission.rows[0].owner))
     maximum = (await gateway.get_admin_files()).scheduling.get_quota(submission.rows[0].owner).max_queued
     if violations or maximum is not None or submission.rows[0].when_full == "reject":

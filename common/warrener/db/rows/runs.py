@@ -65,8 +65,10 @@ class RunRow:
 
     A backfill's run has no policy. It waits, and neither replaces another run nor is replaced.
     """
-    notify: str | None = None
-    """The space-separated events about which the run's owner is notified."""
+    notify_ended: bool | None = None
+    """Whether the owner is notified when the run ends. The next two fields cover its failure and missed deadlines."""
+    notify_failed: bool | None = None
+    notify_late: bool | None = None
     blocked: bool | None = None
     """True while the run waits for its start time or for admission, false once admitted, and `None` if undecided."""
     origin: str | None = None
@@ -123,9 +125,9 @@ class RunRow:
         self.site, self.site_directory = location or (None, None)
 
     @property
-    def notify_events(self) -> list[str]:
-        """The events about which the run's owner is notified."""
-        return (self.notify or "").split()
+    def notifies_owner(self) -> bool:
+        """Whether the run's owner has asked for any notification."""
+        return bool(self.notify_ended or self.notify_failed or self.notify_late)
 
     @property
     def group_limits(self) -> dict[str, int]:

@@ -110,6 +110,7 @@ def build_run_row(
     concurrency = definition.concurrency
     shard = choose_shard(RunKey(owner, request.key, project) if key is None else RunKey("", key, project), shards)
     not_before = request.not_before if request.not_before and request.not_before > now else None
+    notify_on = (definition.definition.get("notify") or {}).get("on", ())
     return RunRow(
         id=new_run_id(now, shard, rng),
         shard=shard,
@@ -130,7 +131,9 @@ def build_run_row(
         concurrency=key and f"{project}/{key}",
         max_runs=None if concurrency is None else concurrency.max,
         when_full=None if concurrency is None else concurrency.when_full,
-        notify=" ".join(notify["on"]) if (notify := definition.definition.get("notify")) else None,
+        notify_ended="ended" in notify_on,
+        notify_failed="failed" in notify_on,
+        notify_late="late" in notify_on,
         blocked=True if not_before else None,
         deadline_base_at=not_before,
         not_before=not_before,

@@ -292,7 +292,7 @@ def get_owner_addresses(tx: Transaction, alerts: Sequence[Alert]) -> dict[Alert,
     """Return the owner's confirmed email address for each alert that a run's `notify` field has requested."""
     owners = {alert: alert.owner for alert in alerts if alert.kind in OWNER_ALERT_KINDS}
     late = {alert: RunId(alert.subject.partition("/")[0]) for alert in alerts if alert.kind in _DEADLINE_KINDS}
-    subscribed = {run.id: run.owner for run in tx.runs.load({*late.values()}).values() if "late" in run.notify_events}
+    subscribed = {run.id: run.owner for run in tx.runs.load({*late.values()}).values() if run.notify_late}
     owners |= {alert: subscribed[run] for alert, run in late.items() if run in subscribed}
     confirmed = {
         item.owner: item.address

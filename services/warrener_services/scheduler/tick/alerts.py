@@ -143,7 +143,7 @@ def _build_deadline_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
 def build_run_end_alerts(run: RunRow) -> list[Alert]:
     """Return the notification for the owner of a finished run, if its `notify` setting requests one."""
     failed = run.state == RunState.FAILED
-    if "ended" not in run.notify_events and not (failed and "failed" in run.notify_events):
+    if not run.notify_ended and not (failed and run.notify_failed):
         return []
     outcome = "was cancelled" if run.state == RunState.CANCELLED else f"has {run.state}"
     tasks = f"; {run.failed:,} of {run.tasks:,} tasks failed" if run.failed else ""
