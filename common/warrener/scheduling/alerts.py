@@ -73,6 +73,8 @@ class AlertKind(StrEnum):
     CIRCUIT_OPEN = "circuit-open"
     # The events of a subscription cannot be delivered. Resolved when delivery works again.
     SUBSCRIBER_DOWN = "subscriber-down"
+    # The events of a subscription expired before they were delivered. Resolved when delivery works again.
+    EVENTS_LOST = "events-lost"
     RUN_STUCK = "run-stuck"  # A run has made no progress for a long time. Resolved when it makes progress or finishes.
     # No known worker can run some ready tasks. Resolved when one can, or when the tasks are gone.
     NO_MATCH = "no-match"
@@ -133,6 +135,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.DEAD_LETTER: AlertKindInfo(_E, "event dead-lettered", "events dead-lettered", "replayed"),
         AlertKind.CIRCUIT_OPEN: AlertKindInfo(_E, "target down", "targets down", "up again"),
         AlertKind.SUBSCRIBER_DOWN: AlertKindInfo(_W, "subscriber down", "subscribers down", "up again"),
+        AlertKind.EVENTS_LOST: AlertKindInfo(_W, "subscriber lost events", "subscribers lost events", "up again"),
         AlertKind.RUN_STUCK: AlertKindInfo(_W, "run stuck", "runs stuck", "progressing again"),
         AlertKind.NO_MATCH: AlertKindInfo(_W, "requirement not met", "requirements not met", "resolved"),
         AlertKind.RESERVE_BROKEN: AlertKindInfo(_W, "slot reserve violated", "slot reserves violated", "restored"),

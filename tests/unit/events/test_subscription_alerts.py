@@ -38,9 +38,11 @@ def test_alerts_resolve_when_push_succeeds_or_subscription_is_removed(
     for _ in range(6):
         push(events_harness, broker_is_up=False)
         events_harness.advance_and_settle(hours=5.5)
-    assert [resolved for _, resolved in events_harness.list_alerts("subscriber-down")] == [False, False]
+    kinds = "subscriber-down", "events-lost"
+    assert [resolved for kind in kinds for _, resolved in events_harness.list_alerts(kind)] == [False, False]
     events_harness.client.unsubscribe("all") if is_removed else push(events_harness, broker_is_up=True)
-    assert [resolved for _, resolved in events_harness.list_alerts("subscriber-down")][-2:] == [True, True]
+    for kind in kinds:
+        assert [resolved for _, resolved in events_harness.list_alerts(kind)][-2:] == [False, True]
 
 
 def test_lost_events_alert_resolves_after_day_long_gateway_outage(events_harness: EventsHarness) -> None:
@@ -49,4 +51,4 @@ def test_lost_events_alert_resolves_after_day_long_gateway_outage(events_harness
     events_harness.advance_and_settle(hours=26)
     push(events_harness, broker_is_up=True)
     push(events_harness, broker_is_up=True)
-    assert [resolved for _, resolved in events_harness.list_alerts("subscriber-down")] == [False, True]
+    assert [resolved for _, resolved in events_harness.list_alerts("events-lost")] == [False, True]

@@ -146,7 +146,6 @@ async def stream_events(gateway: GatewayContext, name: str, page: EventPage) -> 
 EVENT_PAGE_KIND = "event-page/1"
 _PUSH_TIMEOUT_S, _LEASE = 20.0, timedelta(seconds=30)
 _ALERT_AFTER_FAULTS = 5
-_DATA_LOSS_SUFFIX = " loses events"
 _MAX_BACKOFF_S = 30
 
 
@@ -216,7 +215,7 @@ def _acquire_lease(name: str, holder: str, journal: EventJournal) -> Subscriptio
             _build_alert(
                 row,
                 f"lost its events up to offset {row.dropped}, because they were not delivered within one day",
-                _DATA_LOSS_SUFFIX,
+                AlertKind.EVENTS_LOST,
             )
         )
     row = row._replace(holder=holder, due_at=journal.now + _LEASE, offset=max(row.offset, row.dropped))
@@ -248,17 +247,19 @@ def _resolve_alerts(journal: EventJournal, row: SubscriptionRow, message: str) -
         journal.add_alert(_build_alert(row, message, resolved=True))
     # Nothing has been pushed since events were dropped, so the data loss alert is still open.
     if 0 < row.offset <= row.dropped:
-        journal.add_alert(_build_alert(row, message, _DATA_LOSS_SUFFIX, resolved=True))
+        journal.add_alert(_build_alert(row, message, AlertKind.EVENTS_LOST, resolved=True))
 
 
-def _build_alert(row: SubscriptionRow, message: str, incident: str = "", *, resolved: bool = False) -> Alert:
+def _build_alert(
+    row: SubscriptionRow, message: str, kind: AlertKind = AlertKind.SUBSCRIBER_DOWN, *, resolved: bool = False
+) -> Alert:
     text, suggested_command = (
         f"The subscription {get_display_name(row.name)} {message}.",
         f"warrener events subscriptions list --project {row.project}",
     )
     return Alert(
-        AlertKind.SUBSCRIBER_DOWN,
-        row.name + incident,
+        kind,
+        row.name,
         text,
         suggested_command=suggested_command,
         resolved=resolved,

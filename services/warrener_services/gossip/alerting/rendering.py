@@ -137,12 +137,12 @@ def _list_details(row: AlertRow) -> list[tuple[str, str]]:
     return [(name, value) for name, value in details if value]
 
 
-def _format_label(row: AlertRow) -> str:
-    labels = get_alert_kind_info(row.alert.kind)
-    return (
-        f"{'RESOLVED' if _is_resolved(row) else str(row.alert.severity).upper()}  {labels.singular}: "
-        f"{row.alert.subject}"
-    )
+def _format_state(row: AlertRow) -> str:
+    return "RESOLVED" if _is_resolved(row) else str(row.alert.severity).upper()
+
+
+def _format_title(row: AlertRow) -> str:
+    return f"{get_alert_kind_info(row.alert.kind).singular}: {row.alert.subject}"
 
 
 def _format_omitted(notification: LoadedNotification) -> str:
@@ -159,7 +159,7 @@ def render_text(notification: LoadedNotification) -> str:
     """Render a notification as plain text."""
     parts = [] if notification.single_alert else [format_headline(notification), ""]
     for row in notification.alert_rows:
-        parts += [_format_label(row), f"  {row.alert.text}", ""]
+        parts += [f"{_format_state(row)}  {_format_title(row)}", f"  {row.alert.text}", ""]
         parts += [f"  {name:<15} {value}" for name, value in _list_details(row)]
         if excerpt := _format_excerpt(notification, row):
             parts += ["", *(f"  | {line}" for line in excerpt.splitlines())]
@@ -216,7 +216,7 @@ def render_html(notification: LoadedNotification) -> str:
 
 
 def _render_alert_html(notification: LoadedNotification, row: AlertRow) -> str:
-    state, _, title = _format_label(row).partition("  ")
+    state, title = _format_state(row), _format_title(row)
     details = "".join(
         _DETAIL_TEMPLATE.format(name=name, value=_render_detail_value(name, value))
         for name, value in _list_details(row)
