@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
-
-from cachetools import FIFOCache, TTLCache
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
@@ -36,15 +34,23 @@ class NodeExclusionList:
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
-        self._nodes_by_task: FIFOCache[TaskRef, TTLCache[str, None]] = FIFOCache(_MAX_TRACKED_TASKS)
+        self._nodes_by_task: OrderedDict[TaskRef, dict[str, float]] = OrderedDict()
 
     def add(self, task: TaskRef, node: str) -> None:
-        nodes = self._nodes_by_task.get(task) or TTLCache(_MAX_NODES_PER_TASK, _EXCLUSION_TTL_S, self._now_s)
-        nodes[node] = None
-        self._nodes_by_task[task] = nodes
+        nodes = self._nodes_by_task.setdefault(task, {})
+        nodes.pop(node, None)
+        nodes[node] = self._now_s()
+        self._nodes_by_task.move_to_end(task)
+        if len(nodes) > _MAX_NODES_PER_TASK:
+            del nodes[next(iter(nodes))]
+        if len(self._nodes_by_task) > _MAX_TRACKED_TASKS:
+            self._nodes_by_task.popitem(last=False)
 
     def get_nodes(self, task: TaskRef) -> Collection[str]:
-        return list(self._nodes_by_task.get(task, ()))
+        now_s = self._now_s()
+        return [
+            node for node, since_s in self._nodes_by_task.get(task, {}).items() if now_s - since_s < _EXCLUSION_TTL_S
+        ]
 
     def clear(self, task: TaskRef) -> None:
         """Allow a task to run on any node again."""
