@@ -7,6 +7,8 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError
+from warrener.core.ids import new_run_id
+from warrener.workflow.planning import submission
 
 TASKS = {"a": {"job": {"argv": ["true"]}}}
 
@@ -21,6 +23,14 @@ def start_runs(harness: EventsHarness, count: int) -> list[str]:
 
 def resolve(harness: EventsHarness, name: str) -> str:
     return harness.client.get_status(name).id
+
+
+@pytest.fixture
+def shared_prefix(monkeypatch: pytest.MonkeyPatch) -> str:
+    """Make the IDs of all submitted runs start with the returned prefix."""
+    prefix = "k7f2"
+    monkeypatch.setattr(submission, "new_run_id", lambda *args: prefix + new_run_id(*args)[len(prefix) :])
+    return prefix
 
 
 def test_last_is_newest_run() -> None:
@@ -38,22 +48,22 @@ def test_prefix_of_any_length_names_run_if_it_is_unique() -> None:
     assert {resolve(harness, run[:length]) for length in (1, 4, 16)} == {run}
 
 
-def test_ambiguous_prefix_lists_newest_candidates() -> None:
+def test_ambiguous_prefix_lists_ten_candidates(shared_prefix: str) -> None:
     harness = EventsHarness()
-    oldest, *others = start_runs(harness, 11)
-    with pytest.raises(InvalidRequestError, match=r"^409 .*and older ones; give a longer prefix") as raised:
-        resolve(harness, oldest[:4])
-    assert all(f"{run} (w, running)" in str(raised.value) for run in others)
-    assert oldest not in str(raised.value)
+    *listed, omitted = sorted(start_runs(harness, 11))
+    with pytest.raises(InvalidRequestError, match=r"^409 .*and others; give a longer prefix") as raised:
+        resolve(harness, shared_prefix)
+    assert all(f"{run} (w, running)" in str(raised.value) for run in listed)
+    assert omitted not in str(raised.value)
 
 
-def test_bulk_command_resolves_names_and_applies_once_per_run() -> None:
+def test_bulk_command_resolves_names_and_applies_once_per_run(shared_prefix: str) -> None:
     harness = EventsHarness()
     first, second = start_runs(harness, 2)
     with pytest.raises(InvalidRequestError, match=r"^409 "):
-        harness.client.cancel_many([first, first[:4]])
+        harness.client.cancel_many([first, shared_prefix])
     harness.settle()
     assert harness.get_run(first).state == "running"
 
-    results = harness.client.cancel_many(["last", first[:12], second])
+    results = harness.client.cancel_many(["last", first[:14], second])
     assert [(result.run, result.problem) for result in results] == [(second, ""), (first, "")]

@@ -68,7 +68,7 @@ def find_run(tx: Transaction, name: str) -> RunRow:
         raise NotFoundError(format_run_not_found(prefix))
     if len(found) > 1:
         matches = ", ".join(f"{run.id} ({run.workflow}, {run.state})" for run in found[:_MAX_LISTED_CANDIDATES])
-        matches += " and older ones" if len(found) > _MAX_LISTED_CANDIDATES else ""
+        matches += " and others" if len(found) > _MAX_LISTED_CANDIDATES else ""
         raise ConflictError(f"several run IDs start with {prefix}: {matches}; give a longer prefix")
     return found[0]
 
