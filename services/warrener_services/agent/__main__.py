@@ -23,7 +23,7 @@ async def run(settings: Settings) -> None:
 
 
 def prepare_settings(settings: Settings) -> Settings:
-    """Enable the agent, binding to all interfaces unless an address is configured.
+    """Return settings that enable the Serf agent, on all interfaces unless an address is configured.
 
     `WARRENER_GOSSIP` is ignored, because it is meant for the other services on the host.
     """

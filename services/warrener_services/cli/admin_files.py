@@ -13,7 +13,10 @@ from warrener_services.cli.formatting.terminal import print_json, print_line
 def apply_admin_file(
     desired: Mapping[str, Json], current: AdminFileView, apply: Callable[..., AdminFileView] | None, *, as_json: bool
 ) -> None:
-    """Replace the current file with a validated one and print the changes. If `apply` is `None`, only print them."""
+    """Replace the installation's targets file or scheduling policy with `desired`, and print the differences.
+
+    If `apply` is `None`, this is a dry run, and the differences are only printed.
+    """
     lines = diff_configs(current.file, desired)
     if lines and apply is not None:
         current = apply(desired, after=current.version)

@@ -110,7 +110,7 @@ def verify_backup(directory: Path) -> Backup:
 
 
 async def restore_backup(settings: Settings, backup: Backup) -> int:
-    """Restore the keys, the archive and finally the database, and return the new restore number.
+    """Restore the keys, the archive and finally the database. Return the sequence number of this restore.
 
     An existing key that differs is kept as `<name>.replaced`. An archive file is never replaced by a shorter one.
     """

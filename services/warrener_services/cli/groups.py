@@ -55,10 +55,10 @@ def create_group(help_text: str, epilog: str | None = None, *, has_default: bool
 
 
 class ExtensibleGroup(TyperGroup):
-    """A group that has the commands of entry points in addition to its own."""
+    """A CLI command group to which plug-ins can add commands through entry points."""
 
     def add_entry_points(self, prefix: str) -> None:
-        """Add the commands whose entry points are named `prefix` plus one word, without importing them."""
+        """Add the commands whose entry point names are `prefix` plus one word. Their modules are not imported yet."""
         self.commands = _LazyCommands(self.commands, prefix)  # type: ignore[assignment]  # Typer only reads it.
 
 
@@ -73,7 +73,7 @@ class _DefaultCommandGroup(ExtensibleGroup):
 
 
 class _LazyCommands(Mapping[str, Any]):
-    """A group's own commands, followed by those of its entry points, which are loaded on first access."""
+    """The subcommands of a CLI group, by name. Those from entry points are imported on first access."""
 
     def __init__(self, own: Mapping[str, Any], prefix: str) -> None:
         self._loaded, self._prefix = dict(own), prefix

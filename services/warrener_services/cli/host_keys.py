@@ -28,7 +28,7 @@ _MAX_PORT = 65_535
 
 
 def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, as_json: bool = False) -> None:
-    """Pin a host's key if it matches `fingerprint` or, without a fingerprint, if the user confirms it.
+    """Add an SSH host's key to `known_hosts` if it matches `fingerprint` or, without one, if the user confirms it.
 
     Raises:
         InvalidRequestError: If the key does not match, or cannot be confirmed or saved.
@@ -79,7 +79,7 @@ def _resolve_host(settings: Settings, name: str) -> SshHost:
 
 
 class OfferedHostKey(NamedTuple):
-    """The key that a host presents.
+    """The public key that an SSH host presents.
 
     Attributes:
         name: The host's name as it is written in `known_hosts`.
@@ -95,7 +95,7 @@ class OfferedHostKey(NamedTuple):
 
 
 async def fetch_host_key(directory: Path, host: SshHost) -> OfferedHostKey:
-    """Fetch a host's key without logging in, preferring a key type that is already pinned.
+    """Fetch an SSH host's public key without logging in, preferring a key type that is already in `known_hosts`.
 
     Raises:
         UnavailableError: If the host cannot be reached or presents no key.

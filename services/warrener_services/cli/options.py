@@ -52,7 +52,7 @@ T = TypeVar("T")
 
 
 def open_client(**options: Any) -> Client:
-    """Create a client for the gateway in the settings. It is imported here, so that the help does not wait for it."""
+    """Create a client for the configured gateway. The client module is imported here to keep `--help` fast."""
     from warrener.client.sync_client import Client
 
     return Client(**options)

@@ -40,7 +40,7 @@ def read_definition(
 
 
 def read_and_upload(file: str, directory: Path | None, env: str | None) -> WorkflowDefinition:
-    """Load a workflow with the values for `env`, and upload `directory` to the gateway as its code package."""
+    """Load a workflow file with its `values` for `env`, and upload `directory` to the gateway as the jobs' code."""
     with prepare_attachments(directory, env) as attachments:
         definition = read_definition(file, attachments=attachments)
     if attachments.package is not None:

@@ -239,7 +239,10 @@ class ParameterSweep:
         )
 
     def _build_run_key(self, params: Mapping[str, Json]) -> str:
-        """Derive a run's key from its workflow, parameters and logical time, so that identical rows give one run."""
+        """Derive a run's idempotency key from its workflow, parameters and logical time.
+
+        Identical rows therefore give only one run.
+        """
         moment: datetime | None = self.run.logical_time
         text = json.dumps([self.definition.digest, params, moment and moment.isoformat()], sort_keys=True)
         return f"{self.run.key or 'row'}-{hashlib.blake2b(text.encode(), digest_size=10).hexdigest()}"

@@ -83,7 +83,7 @@ def _ignore_expected_size(_size_bytes: int) -> None:
 
 
 async def _load_manifest(reader: DirectoryTransfer, source: str) -> Manifest:
-    """Return the manifest of a source, with checksums from its host if it is remote."""
+    """Return the list of files that `source` matches. If the source is remote, its host adds their checksums."""
     manifest = await reader.build_manifest(source)
     if not reader.is_remote:
         return manifest
@@ -104,7 +104,7 @@ class _DirectoryCopy:
     observer: TransferObserver
 
     async def run(self, expect: Callable[[int], None]) -> Sequence[TransferredFile]:
-        """Transfer the missing files, and commit the staging directory."""
+        """Copy the files that are still missing into the staging directory, then move them to the destination."""
         exists = await self.writer.has_directory(self.to)
         staging_dir = join_location(self.to if exists else get_base_dir(self.to.rstrip("/")), self._get_staging_name())
         unchanged = await self._find_unchanged_files() if exists else {}
@@ -137,7 +137,10 @@ class _DirectoryCopy:
         return {path: file for path, file in files.items() if file.sha256 == checksums[path]}
 
     async def _find_staged_files(self, files: Sequence[ManifestEntry], staging_dir: str) -> dict[str, TransferredFile]:
-        """Return the files that an earlier try completed, which are those with the size and mtime of their source."""
+        """Return the files that an interrupted transfer has already copied completely into the staging directory.
+
+        A file counts as complete if it has the size and modification time of its source.
+        """
         if not await self.writer.has_directory(staging_dir):
             return {}
         listed = (await self.writer.build_manifest(staging_dir)).files
@@ -174,7 +177,11 @@ class _DirectoryCopy:
 async def _add_checksums(
     files: Sequence[ManifestEntry], *copies: tuple[DirectoryTransfer, str]
 ) -> dict[str, TransferredFile]:
-    """Add missing checksums by querying each copy of a directory in turn. Files that still have none are omitted."""
+    """Return the files with their checksums, keyed by path.
+
+    A missing checksum is computed from the first of the directories in `copies` that can provide it. Files that still
+    have none are omitted.
+    """
     checksums = {file.path: file.sha256 for file in files}
     for transfer, directory in copies:
         unknown = [path for path, checksum in checksums.items() if checksum is None]

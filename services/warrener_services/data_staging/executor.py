@@ -43,7 +43,7 @@ _PROGRESS_INTERVAL_S: Final = 1.0
 
 
 class StageProgressTracker:
-    """Counts the transferred bytes of all items of a stage task, and updates the assignment's progress.
+    """Counts the bytes that a stage task has transferred, and reports them as the task's progress.
 
     A fraction is reported only once the size of every item is known.
     """
@@ -55,12 +55,12 @@ class StageProgressTracker:
         self._next_s = time.monotonic() + _PROGRESS_INTERVAL_S
 
     def expect(self, size_bytes: int) -> None:
-        """Record the total size of one item."""
+        """Add the size of one file or directory to the total that the task will transfer."""
         self._unsized_items -= 1
         self._total_bytes += size_bytes
 
     def observe_single_file(self, source: SourceFile) -> SourceFile:
-        """Wrap the source of a single-file item, recording its size and counting its bytes."""
+        """Add a file's size to the expected total, and wrap the file so that the bytes read from it are counted."""
         if source.size_bytes is not None:
             self.expect(source.size_bytes)
         return self.observe(source)
@@ -101,7 +101,7 @@ MAX_CONCURRENT_ITEMS = 4
 
 
 class _Copy(NamedTuple):
-    """An item of a stage task, with the transfers for its source and its destination."""
+    """One file or directory that a stage task copies, with the transfer plug-ins that read and write it."""
 
     item: StageItemSpec
     reader: Transfer
@@ -220,7 +220,7 @@ async def _copy_directory(copy: _Copy, run: RunDirectory, progress: StageProgres
 
 
 def _read_items_page(spec: ReadItemsSpec, run: RunDirectory) -> Json:
-    """Read one page of the file that lists the items of a map."""
+    """Read the next batch of items for a `for_each` task from the file that lists them."""
     try:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
             return read_item_page(file, spec.cursor, is_json=spec.is_json).model_dump()
@@ -247,7 +247,10 @@ def _check_distinct(items: Sequence[StageItemSpec], destinations: Sequence[str])
 def _check_nothing_overwritten(
     items: Sequence[StageItemSpec], destinations: Sequence[str], transferred: Sequence[Sequence[TransferredFile]]
 ) -> None:
-    """Fail if different files got the same path. That is known only after directories and wildcards are expanded."""
+    """Raise `TaskFailedError` if two files with different content were copied to the same path.
+
+    This can be checked only after the transfer, when directories and wildcards have been expanded.
+    """
     checksums: dict[str, str] = {}
     for item, destination, files in zip(items, destinations, transferred, strict=True):
         for file in files:
@@ -302,7 +305,9 @@ async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult
 
 
 async def check_file_sensor(transfers: TransferRegistry, check: SensorCheck) -> SensorResult:
-    """Check whether a file or directory exists. A location without a scheme is a path below the staging roots.
+    """Check whether the file or directory that a task is waiting for exists.
+
+    A location without a URL scheme is a path below `WARRENER_STAGE_ROOTS`.
 
     If the sensor names a done marker, that file must also exist, inside the directory or next to the file.
     """

@@ -37,7 +37,7 @@ _LOCK_POLL_INTERVAL_S: Final = 0.5
 
 
 class InputCache:
-    """The input cache of a site, limited to `max_bytes`."""
+    """A cache of downloaded input files, keyed by checksum, that all runs at a site share. It holds `max_bytes`."""
 
     def __init__(self, site: SiteLayout, max_bytes: int) -> None:
         self._directory, self._max_bytes = site.input_cache_dir, max_bytes

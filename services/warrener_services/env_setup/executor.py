@@ -19,7 +19,7 @@ from warrener_services.env_setup.store import EnvironmentStore
 
 
 class EnvExecutor:
-    """Executes env tasks, choosing a builder by the spec's manager name."""
+    """Executes the tasks that build software environments, using the builder for the requested package manager."""
 
     kind = TaskKind.ENV
 

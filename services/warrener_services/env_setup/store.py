@@ -52,7 +52,7 @@ class BuiltEnvironment:
 
 
 class EnvironmentStore:
-    """The environments in a site's `envs` directory."""
+    """Builds software environments in a site's `envs` directory, and reuses those that already exist."""
 
     def __init__(self, envs_dir: Path) -> None:
         self._envs_dir = envs_dir
@@ -168,14 +168,17 @@ def _is_runnable(plan: BuildPlan, digest: str, directory: Path) -> bool:
 
 
 def _iter_candidate_dirs(envs_dir: Path, digest: str) -> Iterator[Path]:
-    """Yield the possible directories for an environment. The fallbacks are needed while a damaged one is in use."""
+    """Yield the directories in which the environment with a digest may be built, in order of preference.
+
+    A later directory is needed only if the earlier ones hold damaged environments that runs are still using.
+    """
     yield envs_dir / digest[:32]
     for number in count(1):
         yield envs_dir / hashlib.sha256(f"{digest} {number}".encode()).hexdigest()[:32]
 
 
 class _LockedBuild(BuildContext):
-    """A build that holds its directory's lock."""
+    """Runs the commands that build an environment, while the lock on the environment's directory is held."""
 
     def __init__(self, directory: Path, log: BuildLogCallback, lock_fd: int) -> None:
         self.directory, self.log, self._lock_fd = directory, log, lock_fd

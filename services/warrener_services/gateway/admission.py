@@ -99,7 +99,11 @@ async def enforce_policies(gateway: GatewayContext, submission: ValidatedSubmiss
 
 
 async def _find_policy_violations(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
-    """Return the reasons why new runs of a submission must be rejected: its targets, classes, limits or windows."""
+    """Return the reasons why the installation's rules reject the new runs of a submission.
+
+    The checks cover the targets, task classes and named limits that its tasks use, and the time windows in which they
+    wait for other workflows.
+    """
     violations, run = [*submission.violations], submission.rows[0]
     if submission.limits:
         violations += await gateway.read(lambda tx: check_limit_uses(submission.limits, tx.limits.get_maximums()))
@@ -109,7 +113,7 @@ async def _find_policy_violations(gateway: GatewayContext, submission: Validated
 
 
 def check_code_package(tx: Transaction, definition: DefinitionRow) -> list[str]:
-    """Return an error message if the definition refers to a code package that has not been uploaded."""
+    """Return a list with an error message if the workflow's code package has not been uploaded, or else `[]`."""
     if definition.package is None or tx.packages.get_complete(definition.package) is not None:
         return []
     return [

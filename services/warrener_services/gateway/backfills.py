@@ -139,7 +139,10 @@ def _parse_range(schedule: Schedule, request: BackfillRequest, now: datetime) ->
 def _list_logical_times(
     schedule: Schedule, begins_at: datetime, ends_at: datetime, recorded: Sequence[datetime]
 ) -> list[datetime]:
-    """Return the schedule's logical times in a range, plus `recorded`. Its `from` and `until` are ignored."""
+    """Return the times in a range at which a schedule fires, merged with the times in `recorded`.
+
+    The schedule's own `from` and `until` bounds are ignored.
+    """
     scheduled_times = islice(
         schedule.timetable.with_bounds(begins_at, ends_at).iter_times(begins_at - EPSILON), _MAX_LOGICAL_TIMES + 1
     )

@@ -40,7 +40,7 @@ from warrener_services.gateway.submissions.writer import BacklogLimiter, Submiss
 
 @dataclass(slots=True)
 class SourceRateLimit:
-    """The ingestion state of one event source.
+    """The rate-limiting state for the incoming events of one event source.
 
     The lock allows each source only one write at a time, so that it cannot crowd out other sources.
     """
@@ -48,7 +48,7 @@ class SourceRateLimit:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     waiting: int = 0
     available_at_s: float = 0.0
-    """The event loop time at which the source's rate limit has paid off all events received so far."""
+    """The event loop time at which all events so far would have been received at exactly the allowed rate."""
 
 
 @dataclass(slots=True)
@@ -114,8 +114,9 @@ class GatewayContext:
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     _scheduling: ActivePolicy = field(default_factory=ActivePolicy)
     secrets: Path = Path("/nonexistent")
+    """The directory with the secrets that sign and verify webhooks."""
     hosts: Sequence[str] = ()
-    """The hosts with private addresses that webhooks are allowed to use. `secrets` is the directory of secrets."""
+    """The hosts with private addresses that webhooks are allowed to use."""
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventStreamState = field(default_factory=EventStreamState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -127,7 +128,10 @@ class GatewayContext:
         self.submission_writer = SubmissionWriter(self.store)
 
     async def open(self, *, shards: int) -> None:
-        """Wait for the database, then stay synchronized with its clock, which timestamps every accepted run."""
+        """Connect to the database, load the live configuration, and then keep the clock in sync until cancelled.
+
+        The gateway follows the database's clock, because it timestamps every accepted run.
+        """
         installation = await migrate_when_available(self.store, shards=shards)
         await self.clock.sync_with_retry()
         self.shards = installation.shards
@@ -168,7 +172,7 @@ class GatewayContext:
         return AdminFiles((await self._targets_cache(load)).config, self._scheduling.policy)
 
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
-        """Return a function that creates a `PlacementExplainer` for the current time from a transaction."""
+        """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""
         policy, now = (await self.get_admin_files()).scheduling, self.clock.now()
         demands = self.demands.list(now)
         return lambda tx: PlacementExplainer(tx, policy, now, demands)
@@ -209,12 +213,15 @@ class GatewayContext:
         )
 
     def wake(self, shards: set[int]) -> None:
-        """Queue a wakeup for the leaders of these shards, without waiting. The leaders also poll, so it may be lost."""
+        """Queue a message that tells the schedulers of these shards to check the database for new work now.
+
+        This does not wait. The message may be lost, which is harmless because the schedulers also poll.
+        """
         self._shards_to_wake |= shards
         self._wake_requested.set()
 
     async def publish_wakeups(self) -> None:
-        """Publish the queued wakeups in batches until cancelled."""
+        """Send the scheduler wakeups that `wake` has queued to the broker, in batches, until cancelled."""
         while True:
             await self._wake_requested.wait()
             self._wake_requested.clear()

@@ -118,7 +118,7 @@ def load_deployed_definition(tx: Transaction, deployed: DeploymentRow) -> Json:
 
 
 def request_schedule_refresh(tx: Transaction, row: ScheduleRow) -> None:
-    """Make the leader of the schedule's shard reload the schedule after this transaction commits."""
+    """Make the scheduler that is responsible for a schedule reload it after this transaction commits."""
     tx.write(ChangeSet(schedules=ScheduleChanges(refreshes=[(row.shard, row.name)])))
 
 
@@ -129,7 +129,7 @@ async def validate_scheduled_run(
     logical_time: datetime,
     **extra: Any,
 ) -> list[str]:
-    """Validate the run for a logical time as if it were submitted, and return any warnings.
+    """Validate the run that a schedule would start for a logical time, and return any warnings. Nothing is stored.
 
     Raises:
         InvalidWorkflowError: If the run would be rejected.
@@ -142,8 +142,8 @@ async def validate_scheduled_run(
 async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRequest) -> SubmittedRun:
     """Start a run of a deployed workflow, with the current time as its logical time.
 
-    The run is committed together with its occurrence. It waits if the schedule's `overlap` policy does not allow
-    another active run.
+    The run is recorded in the schedule's history in the same transaction. It waits if the schedule's `overlap` policy
+    does not allow another active run.
     """
     deployed, now = (await gateway.read(lambda tx: get_deployment(tx, name))).deployed, gateway.clock.now()
     if (definition := await gateway.read(lambda tx: load_deployed_definition(tx, deployed))) is None:
@@ -219,7 +219,7 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
 
 
 def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
-    """Load the additional fields for the detail view of one deployed workflow."""
+    """Load a deployed workflow's definition, recent versions, backfills and active runs, for its detail view."""
     return {
         "definition": load_deployed_definition(tx, row.deployed),
         "versions": build_views(tx.schedules.list_versions(row.name, _MAX_RECENT_ITEMS), WorkflowVersionView.from_row),
@@ -248,9 +248,9 @@ def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> Back
 
 
 def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: int) -> OccurrencePage:
-    """Build one page of a schedule's history.
+    """Build one page of a schedule's history: individual occurrences, and daily counts for older ones.
 
-    The occurrences and the compacted days are cut off at the same time, from which the next page continues.
+    Both lists are cut off at the same time, from which the next page continues.
     """
     occurrences = tx.occurrences.list_history(name, before, limit)
     days = tx.occurrences.list_compacted_days(name, before, limit)
@@ -273,7 +273,7 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
 
 
 _MAX_DEFINITION_CHARS = 256 * 1024
-"""The size is limited because a scheduler parses the definition within a tick."""
+"""The maximum length of a deployed workflow as JSON. A scheduler does nothing else while it parses one."""
 _TOO_LARGE = (
     f"workflow: too large to deploy (limit: {_MAX_DEFINITION_CHARS:,} characters of JSON and a few "
     "thousand templates); use `for_each` to generate many tasks from a short definition"

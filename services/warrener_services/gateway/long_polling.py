@@ -44,7 +44,7 @@ class RunWatcherRegistry:
 
 
 class RunWatcher:
-    """One request that is waiting for changes to its runs."""
+    """Lets one long-polling HTTP request wait until any of the runs that it watches changes."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()

@@ -69,7 +69,7 @@ class MemberRegistry:
         ]
 
     def add_gossip_status(self, worker: WorkerView) -> WorkerView:
-        """Return a worker with the status of its host's member, and with the tag of its current instance."""
+        """Return a worker's view with Serf's information added: its host's status, and the load that it advertises."""
         member = self._members.get(worker.member or "")
         if member is None:
             return worker
@@ -81,7 +81,7 @@ class MemberRegistry:
 
 
 class DemandRegistry:
-    """Tracks the latest demand report of each scheduler, which includes its reservations."""
+    """Keeps each scheduler's latest report of its demand for workers and of the capacity that it has reserved."""
 
     def __init__(self) -> None:
         self._reports: FIFOCache[str, tuple[SchedulerDemand, datetime]] = FIFOCache(_MAX_SCHEDULERS)
@@ -90,7 +90,7 @@ class DemandRegistry:
         self._reports[report.scheduler] = report, now
 
     def list(self, now: datetime) -> Sequence[tuple[SchedulerDemand, datetime]]:
-        """Return the unexpired reports, each with its time of arrival."""
+        """Return the schedulers' demand reports that have not expired, each with its time of arrival."""
         return [(report, at) for report, at in self._reports.values() if (now - at).total_seconds() < DEMAND_TTL_S]
 
 
@@ -101,7 +101,7 @@ MAX_POOLS = 1_000
 
 
 class PoolRegistry:
-    """Tracks the latest status report for each pool from the autoscaler that leads it."""
+    """Keeps the latest status of each autoscaled worker pool, as reported by the autoscaler that manages it."""
 
     def __init__(self) -> None:
         self._reports: FIFOCache[str, tuple[AutoscalerStatus, datetime]] = FIFOCache(MAX_POOLS)
@@ -111,7 +111,7 @@ class PoolRegistry:
             self._reports[report.leader_lock] = report, now
 
     def list(self, now: datetime) -> Sequence[PoolView]:
-        """Return all pools sorted by name, except those that have been silent for a long time."""
+        """Return the worker pools sorted by name, except those without a status report in the last hour."""
         views = [
             PoolView.from_row(report, name=report.pool, silent=now - at > POOL_SILENT_AFTER, last_heartbeat_at=at)
             for report, at in self._reports.values()

@@ -27,7 +27,7 @@ from warrener.workflow.planning.unresolved_spec import list_switch_cases
 
 
 class RescuePlan(NamedTuple):
-    """The starting point of a rescue run: its definition, its plan, and the outputs of the tasks that it skips."""
+    """The definition and plan of a run that continues from a rescue file, and the outputs of the tasks it skips."""
 
     definition: WorkflowDefinition
     plan: RunPlan
@@ -37,7 +37,9 @@ class RescuePlan(NamedTuple):
 def plan_rescue(
     definition: WorkflowDefinition, rescue: Mapping[str, Json], build_plan: Callable[[WorkflowDefinition], RunPlan]
 ) -> RescuePlan:
-    """Plan a rescue run, including any tasks that the completed tasks generated.
+    """Plan a new run that skips the tasks that a rescue file lists as completed.
+
+    Tasks that the completed tasks generated in the earlier run are added to the workflow.
 
     If the generated tasks no longer fit the edited workflow, the tasks that generated them run again.
 
@@ -63,7 +65,7 @@ def plan_rescue(
 
 
 def compute_task_digests(plan: RunPlan) -> dict[str, str]:
-    """Return the digest of each task, keyed by name."""
+    """Return a digest of each task's spec and of all its upstream tasks, keyed by task name."""
     found: dict[int, str] = {}
     pending = [task.n for task in reversed(plan.tasks)]
     while pending:
@@ -110,10 +112,10 @@ def list_completed_tasks(plan: RunPlan, states: Mapping[str, TaskState], started
 
 
 def _expand_rerun_set(plan: RunPlan, roots: Iterable[int], started: Collection[str]) -> set[int]:
-    """Return these tasks, their downstream tasks, and the upstream tasks that must run again for them.
+    """Return the numbers of all tasks that must run again if the tasks in `roots` do.
 
-    An upstream task must run again if it is a map that one of them follows item by item, or if one of them has cleaned
-    up after it.
+    These are the roots, their downstream tasks, and some upstream tasks: a `for_each` task whose items one of them
+    processes one by one, and a task that one of them has already cleaned up after.
     """
     successors = build_successor_lists([task.needs for task in plan.tasks])
 
@@ -176,7 +178,10 @@ def get_reusable_outputs(
 
 
 def _is_invalid_case(task: TaskPlan, output: Json) -> bool:
-    """Return whether the task is a switch and `output` is none of its cases, which would skip all of its branches."""
+    """Return whether a task is a `switch` whose saved `output` matches none of its cases.
+
+    Reusing that output would skip all branches of the switch.
+    """
     return task.kind is TaskKind.SWITCH and output not in list_switch_cases(task.spec)
 
 
@@ -184,7 +189,7 @@ def _is_invalid_case(task: TaskPlan, output: Json) -> bool:
 
 
 def _add_file_producers(plan: RunPlan, rerun: set[int]) -> set[int]:
-    """Extend the set of tasks to run with the tasks whose files or environments they might need.
+    """Return `rerun` plus the tasks that must also run again because they create files or environments for it.
 
     The tasks between a writer and a reader also run again, because the reader waits for the writer through them. File
     names are not compared, because templates may determine them later. Only if two jobs both declare no files are they
@@ -228,7 +233,10 @@ def _iter_item_producers(plan: RunPlan) -> Iterator[tuple[int, int]]:
 
 
 def _pop_reachable(n: int, edges: Sequence[Sequence[int]], candidates: set[int]) -> Iterator[int]:
-    """Yield the candidates reachable from task `n`, removing them so that no path is traversed twice."""
+    """Yield the tasks in `candidates` that are reachable from task `n` along `edges`, and remove them from the set.
+
+    Removing them ensures that no path is traversed twice.
+    """
     pending = [n]
     while pending:
         found = candidates.intersection(edges[pending.pop()])
@@ -256,5 +264,8 @@ def _get_file_access(task: TaskPlan) -> _FileAccess:
 
 
 def _is_local(items: Json, side: str) -> bool:
-    """Return whether the source or destination of any item may be in the run's directory, as a template may be."""
+    """Return whether any file of a stage task is copied from or to the run's directory, as `side` selects.
+
+    A location that is still a template counts as being in the run's directory.
+    """
     return not all(isinstance(item, dict) and has_scheme(str(item.get(side))) for item in items)

@@ -41,7 +41,9 @@ async def submit_run_command(
     gateway: GatewayContext, action: CommandAction, request: RunCommandRequest, detail: Mapping[str, Json],
     prepare: Callable[[Transaction], RunRow],
 ) -> RunCommandResponse:  # fmt: skip
-    """Store a run command, and return the run once the command has been applied or the wait has timed out.
+    """Store a command for a run, such as pause or rerun, and wait briefly for the run's scheduler to apply it.
+
+    The response contains the run, and says why the command is still pending if it has not been applied.
 
     `prepare` finds and checks the run in the transaction that stores the command.
 
@@ -75,7 +77,7 @@ async def submit_run_command(
 
 
 async def _wait_for_outcome(gateway: GatewayContext, run: RunId, ticket: str) -> str:
-    """Wait up to `COMMAND_TIMEOUT_S` for the scheduler to apply, queue or reject the command with a ticket.
+    """Wait up to `COMMAND_TIMEOUT_S` for a scheduler to apply, queue or reject the run command with ID `ticket`.
 
     Returns:
         Why the command is still pending, or an empty string if it has been applied.
@@ -96,7 +98,11 @@ async def _wait_for_outcome(gateway: GatewayContext, run: RunId, ticket: str) ->
 
 
 def _read_outcome(run: RunId, ticket: str, tx: Transaction) -> str | None:
-    """Return the outcome in the same way as `_wait_for_outcome`, or `None` if it is not known yet."""
+    """Check once whether a scheduler has processed the run command with ID `ticket`.
+
+    Return an empty string if it was applied, an explanation if the run is queued to restart, and `None` if there is no
+    outcome yet. Raise `ConflictError` if it was rejected.
+    """
     commands, audit_entries = tx.commands.find_by_ticket([run], ticket)
     for entry in audit_entries:
         if entry.problem:

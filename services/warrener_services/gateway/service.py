@@ -100,7 +100,7 @@ def _build_server_config(
 
 
 async def _consume_status_updates(gateway: GatewayContext) -> None:
-    """Update the lists of members, demand reports and pools from control messages, until cancelled."""
+    """Receive host membership, scheduler demand and autoscaler status messages and record them, until cancelled."""
 
     async def handle_batch(deliveries: Sequence[Delivery]) -> None:
         now = gateway.clock.now()

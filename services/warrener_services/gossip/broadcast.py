@@ -85,7 +85,10 @@ def get_installation_addresses(settings: Settings, members: Sequence[str] = ()) 
 
 
 def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSigner) -> bytes:
-    """Encode and sign a reply, dropping seeds until it fits into `MAX_REPLY_BYTES`."""
+    """Encode and sign the installation's addresses as the reply to a Serf discovery query.
+
+    Seed addresses are dropped until the reply fits into `MAX_REPLY_BYTES`.
+    """
     while True:
         reply = encode_signed(addresses, signer)
         if len(reply) <= MAX_REPLY_BYTES:
@@ -98,7 +101,7 @@ def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSig
 
 
 async def serve_queries(membership: SerfMembership, name: str, build_reply: Callable[[], bytes]) -> None:
-    """Reply to the queries with this name until cancelled, reconnecting whenever the agent is unavailable."""
+    """Answer the Serf queries with this name until cancelled, reconnecting whenever the agent is unavailable."""
     backoff = Backoff()
     while True:
         try:
@@ -117,7 +120,7 @@ def _get_public_url(url: str, scheme: str) -> str:
 async def broadcast_config(
     membership: SerfMembership, read: Callable[[], Awaitable[ConfigBroadcast]], signer: DispatchSigner
 ) -> None:
-    """Broadcast each configuration change to the pool until cancelled. `read` must not raise."""
+    """Broadcast each change of the live configuration to all Serf members, until cancelled. `read` must not raise."""
     published = ConfigBroadcast(version=0)
     rounds = 0
 

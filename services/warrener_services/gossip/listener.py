@@ -13,7 +13,10 @@ from warrener_services.gossip.snapshot import MembershipEvent
 
 
 class HealthListener:
-    """Receives health observations, and ignores them. The methods of a subclass must not block."""
+    """The interface for being told about membership changes and outages of the broker, database or Serf agent.
+
+    This base class ignores all calls. The methods of a subclass must not block.
+    """
 
     def on_member_changes(self, events: Sequence[MembershipEvent]) -> None:
         """Handle membership events."""
@@ -29,7 +32,10 @@ log = structlog.get_logger(__name__)
 
 
 class OutageTracker:
-    """Tracks the outage of one component that several tasks use. The outage ends when all of them have recovered."""
+    """Detects and logs the start and end of an outage of the broker, the database or the Serf agent.
+
+    Several background loops (callers) use each component. An outage ends once all of them can reach it again.
+    """
 
     def __init__(self, component: str, listener: HealthListener) -> None:
         self._component = component
@@ -38,14 +44,14 @@ class OutageTracker:
         self._was_reached = False
 
     def record_failure(self, caller: str, error: Exception) -> None:
-        """Record that a task could not reach the component."""
+        """Record that the background loop named `caller` could not reach the component."""
         if not self._failing_callers:
             log.warning("component unavailable, retrying", component=self._component, reason=str(error))
         self._failing_callers.add(caller)
         self._listener.on_unavailable(self._component, str(error))
 
     def record_success(self, caller: str) -> None:
-        """Record that a task reached the component."""
+        """Record that the background loop named `caller` reached the component."""
         if caller in self._failing_callers:
             self._failing_callers.remove(caller)
             if not self._failing_callers:
@@ -56,6 +62,6 @@ class OutageTracker:
         self._was_reached = True
 
     def clear_caller(self, caller: str) -> None:
-        """Record that a task does not currently need the component, so that its earlier failure no longer counts."""
+        """Forget an earlier failure of the loop named `caller`, because it does not currently need the component."""
         if caller in self._failing_callers:
             self.record_success(caller)

@@ -46,7 +46,7 @@ _MESSAGE_TTL = timedelta(seconds=30)
 
 @dataclass(frozen=True, slots=True)
 class PendingUpdate:
-    """Members to publish in one update. If `is_snapshot` is true, they are the complete member list."""
+    """The Serf members to publish in one message. If `is_snapshot` is true, they are the complete member list."""
 
     members: Sequence[Member]
     is_snapshot: bool
@@ -86,7 +86,7 @@ class MembershipUpdateBuffer:
         self._due.clear()
 
     def request_snapshot(self) -> None:
-        """Schedule a full snapshot for publishing, if the member list is up to date."""
+        """Make the next update contain the complete member list. Do nothing while that list is out of date."""
         if self._is_current:
             self._snapshot_due = True
             self._due.set()
@@ -101,7 +101,10 @@ class MembershipUpdateBuffer:
 
 
 def encode_update(update: PendingUpdate) -> Iterator[bytes]:
-    """Encode an update as message bodies. An oversized update is split, and none of its parts is marked as full."""
+    """Encode a membership update as one or more message bodies.
+
+    An update that is too large for one message is split, and none of its parts is marked as the complete list.
+    """
     members = [info for member in update.members if (info := _to_member_info(member)) is not None]
     if (body := _try_encode(members, is_snapshot=update.is_snapshot)) is not None:
         yield body

@@ -34,9 +34,9 @@ from warrener_services.job_submission.file_stager import copy_in_thread
 
 
 class CacheAttemptRunner:
-    """Runs the cache attempts at one site.
+    """Does the file work for the result cache: hashes a job's inputs, or copies the cached outputs of another run.
 
-    A cross-site job cannot see any run directory, so it never gets a cache hit.
+    A job that runs at a different site than its run's directory cannot see these files, so it never gets a cache hit.
     """
 
     def __init__(self, site: SiteLayout) -> None:
@@ -44,7 +44,7 @@ class CacheAttemptRunner:
         self._digests: dict[StatSignature, str] = {}
 
     async def run(self, dispatch: Dispatch) -> Json:
-        """Run a cache attempt. Returns the digest of the inputs, or `None` after copying cached outputs.
+        """Hash a job's inputs and return the digest, or copy cached outputs and return `None`, as `dispatch` asks.
 
         Raises:
             TaskFailedError: If an input is missing, or if the cached outputs are gone or have changed.
@@ -73,7 +73,7 @@ class CacheAttemptRunner:
         return None
 
     async def record_output_digest(self, dispatch: Dispatch, outputs: Sequence[str]) -> None:
-        """Save the digest of a job's committed outputs. Without it, they can never be a cache hit."""
+        """Save a digest of a job's output files in its run directory, so that other runs can verify and reuse them."""
 
         def write(directory: Path) -> None:
             with suppress(OSError, TaskFailedError), open_directory(directory) as dir_fd:

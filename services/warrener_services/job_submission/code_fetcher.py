@@ -47,7 +47,7 @@ _MAX_CONCURRENT_PACKAGES = 2
 
 
 class CodePackageFetcher:
-    """Installs code packages for one worker.
+    """Downloads the code that users upload with their workflows, and extracts it into run directories.
 
     Args:
         cache: The site's package cache directory.
@@ -143,7 +143,10 @@ class CodePackageFetcher:
 
 
 async def _download_chunk(http: httpx.AsyncClient, url: str, content: bytearray) -> None:
-    """Download one chunk over a new connection, because a busy gateway closes lingering unauthenticated ones."""
+    """Download one chunk of a code package, and append it to `content`.
+
+    Each chunk uses a new connection, because a busy gateway closes old connections that have no bearer token.
+    """
     async with http.stream("GET", url, headers={"Connection": "close", "Accept-Encoding": "identity"}) as response:
         if response.is_server_error or response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
             raise ConnectionError("it is overloaded or cannot reach its database")
@@ -159,7 +162,10 @@ async def _download_chunk(http: httpx.AsyncClient, url: str, content: bytearray)
 
 @asynccontextmanager
 async def _lock_manifest(directory: Path) -> AsyncIterator[int]:
-    """Lock a directory's package marker file against the site's other workers, and yield its descriptor."""
+    """Lock the file that records which code package a directory contains, and yield its file descriptor.
+
+    The lock keeps the site's other workers from extracting a package there at the same time.
+    """
     until_s, backoff = monotonic() + _TIMEOUT_S, Backoff(initial_s=0.05)
     async with acquire_in_thread(partial(_open_manifest, directory), os.close) as manifest_fd:
         while True:
@@ -189,7 +195,10 @@ def _read_manifest(directory: Path) -> tuple[str, list[str]]:
 
 
 def _unpack(digest: str, content: bytes, directory: Path, manifest_fd: int, previous_names: Sequence[str]) -> list[str]:
-    """Write a package's files, replacing those of an earlier one. The marker is written last, so a crash is safe."""
+    """Extract a code package into a directory, replacing the files of an earlier one, and return the file names.
+
+    The file that records the installed package is written last, so that a crash leads to a fresh extraction.
+    """
     files = list_package_files(content)
     names = [file.name for file in files]
     os.ftruncate(manifest_fd, 0)

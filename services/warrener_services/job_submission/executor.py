@@ -286,7 +286,10 @@ class JobExecutor:
         return self._handles[assignment.ref]
 
     async def _try_start(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
-        """Submit the job to the target. A cancellation is delayed until the outcome is known."""
+        """Submit a job to the target once, and return its handle or the reason why it was postponed.
+
+        If this coroutine is cancelled, it still waits for the target's answer, so that a started job is not forgotten.
+        """
         job = replace(job, lease_until_s=_get_lease_deadline_s(assignment))
         starting = asyncio.ensure_future(
             self._target.start(assignment.ref, job, metadata=self._encode_metadata(assignment))
@@ -324,7 +327,7 @@ class JobExecutor:
         return ending.result()
 
     async def _finish(self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker) -> None:
-        """Forward the rest of the log, and save the full log if it is too long for the database."""
+        """Forward the rest of an ended job's log, and save the full log if it is too long for the database."""
         await _poll_output(log_follower, progress, ended=True)
         if log_follower.is_truncated:
             await self._save_full_log(handle)
@@ -352,7 +355,7 @@ class JobExecutor:
         )
 
     def _decode_assignment(self, handle: JobHandle) -> Assignment:
-        """Restore an assignment from a job's metadata.
+        """Rebuild the record of a running attempt (its `Assignment`) from the metadata that was stored with its job.
 
         Damaged metadata raises `ValueError`, `KeyError`, `TypeError` or `RecursionError`.
         """
@@ -436,15 +439,18 @@ def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None
 
 
 def _raise_if_stopped(assignment: Assignment) -> None:
-    """Raise `CancelledError` if a stop request arrived while the cancellation could not take effect."""
+    """Raise `CancelledError` if the attempt has been asked to stop.
+
+    This catches a request that arrived during a step that could not be cancelled.
+    """
     if assignment.stop_reason is not None:
         raise asyncio.CancelledError
 
 
 def _is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
-    """Return whether a job's metadata names this worker.
+    """Return whether a job was started by this worker, according to the job's metadata.
 
-    Unreadable metadata without a recognizable name counts as this worker's if the job is on the local host.
+    If the metadata is damaged and names no worker, a job on the local host counts as this worker's.
     """
     try:
         metadata = json.loads(handle.metadata)
@@ -461,7 +467,7 @@ def _get_lease_deadline_s(assignment: Assignment) -> float:
 
 
 async def _shield_from_stop(assignment: Assignment, awaitable: Coroutine[Any, Any, T]) -> T:
-    """Finish a short operation even if the attempt is stopped. A worker shutdown still cancels it."""
+    """Await a short operation to its end even if the attempt is asked to stop. A worker shutdown still cancels it."""
     task = asyncio.ensure_future(awaitable)
     try:
         return await asyncio.shield(task)

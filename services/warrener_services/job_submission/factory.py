@@ -18,7 +18,7 @@ from warrener_services.job_submission.file_stager import JobFileStager
 
 
 def get_served_targets(settings: Settings) -> tuple[str, ...]:
-    """Return the named targets for which a worker accepts jobs."""
+    """Return the name of the target whose jobs this worker accepts, or an empty tuple for the local target."""
     return () if settings.target in ("", LOCAL_TARGET) else (qualify_with_account(settings.target, settings.account),)
 
 
@@ -34,7 +34,10 @@ def create_provider(settings: Settings) -> TargetProvider:
 
 
 def open_cross_site_stager(provider: TargetProvider) -> AbstractAsyncContextManager[CrossSiteStager | None]:
-    """Open the stager for `WARRENER_OTHER_SITES`, if that is set. The scheme of its URLs selects the plug-in."""
+    """Open the object that copies job files to and from other sites. It is `None` without `WARRENER_OTHER_SITES`.
+
+    The scheme of the URLs in that setting selects the plug-in.
+    """
     url = next(iter(provider.settings.site_urls.values()), None)
     if url is None:
         return nullcontext()

@@ -55,7 +55,10 @@ _MAX_DISK_FULL_BACKOFF_S = 60.0
 
 
 class JobFileStager:
-    """Stages the files of the jobs on one target. `remote_site` is the target's own site, if it has a separate one."""
+    """Copies the input files of jobs to where they run, and moves their output files into the run directory.
+
+    `remote_site` is the directory layout on the target, if the target has its own file system.
+    """
 
     def __init__(
         self,
@@ -173,14 +176,14 @@ class JobFileStager:
     async def deliver_cross_site_outputs(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter
     ) -> None:
-        """Commit a cross-site job's outputs at the run's site. This may take a long time, and can be cancelled."""
+        """Copy a job's outputs into its run directory, which is at another site. This is slow, and can be cancelled."""
         with _translate_os_errors("cannot transfer the job's outputs to the run's site"):
             await self._get_cross_site_stager(dispatch).deliver_outputs(
                 dispatch, names, self._get_local_work_dir(dispatch.ref).files_dir, report_wait
             )
 
     async def roll_back(self, dispatch: Dispatch) -> None:
-        """Undo a partial commit of an attempt's outputs, such as one that an earlier worker process left behind."""
+        """Undo an unfinished move of an attempt's outputs into the run directory, for example after a worker crash."""
         if dispatch.run_site is None:
             await asyncio.to_thread(
                 self._get_local_work_dir(dispatch.ref).roll_back_outputs, self._get_run_dir(dispatch)
@@ -196,12 +199,12 @@ class JobFileStager:
             await self._cross_site.clean_up(ref)
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Release the files of cross-site jobs from earlier worker processes, except for the `active` attempts."""
+        """Clean up the files that earlier worker processes staged from other sites, except for `active` attempts."""
         if self._cross_site is not None:
             await self._cross_site.recover(active)
 
     def _get_cross_site_stager(self, dispatch: Dispatch) -> CrossSiteStager:
-        """Return the stager for a cross-site job. Raises `TaskFailedError` if it has no access to the run's site."""
+        """Return the object that copies files to and from the run's site. Raise `TaskFailedError` if there is none."""
         assert dispatch.run_site is not None
         name = dispatch.run_site.name
         if self._cross_site is None or name not in self._cross_site.site_names:
@@ -253,7 +256,7 @@ class JobFileStager:
         return AttemptWorkDirectory(self._site.work_dir, ref)
 
     def _get_run_dir(self, dispatch: Dispatch) -> Path:
-        """Return the run directory, or a local substitute for it if the job is a cross-site job."""
+        """Return the run directory or, if that is at another site, a local directory that stands in for it."""
         if dispatch.run_site is None:
             return self._site.get_run_dir(dispatch.run, dispatch.project)
         return self._get_local_work_dir(dispatch.ref).directory / "run"
@@ -279,7 +282,10 @@ async def copy_in_thread(source: Path, files: Sequence[JobFile], destination: Pa
 
 
 def _reuse_local_copy(run: Path, directory: Path, file: JobFile) -> bool:
-    """Return whether an output is available locally: already downloaded, or copied from the run directory."""
+    """Try to get a remote job's output file into `directory` without downloading it, and return whether that worked.
+
+    It works if the file was already downloaded, or if the run directory has an identical file to copy.
+    """
     with suppress(OSError):
         if hash_file(directory, file) == file:
             return True

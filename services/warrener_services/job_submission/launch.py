@@ -27,7 +27,7 @@ _SETUP_ERROR_PREFIX = "warrener: "
 
 
 def wrap_with_setup(setup: SetupSpec | None, argv: Sequence[str]) -> Sequence[str]:
-    """Return a command that runs the setup and then executes `argv`."""
+    """Return a command that runs the target's `init` shell lines, loads its modules, and then executes `argv`."""
     argv = add_shell_fallback(argv)
     if setup is None or not (setup.init or setup.modules):
         return argv
@@ -44,14 +44,20 @@ def _build_init_check(number: int) -> str:
 
 
 def _build_module_check(module: str) -> str:
-    """Return the shell line that ends the job if a module is not loaded. `module load` can succeed without it."""
+    """Return a shell line that ends the job unless an environment module is loaded.
+
+    The exit code of `module load` is not enough, because it can be 0 although nothing was loaded.
+    """
     message = f"{_SETUP_ERROR_PREFIX}the module {module} cannot be loaded on this host"
     fail = f"echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}"
     return f'case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) {fail};; esac'
 
 
 def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinished, str]:
-    """If a job's setup failed, move the last line of its stderr into the result's `error`. Returns both values."""
+    """Return a job's status and stderr, with the message of a failed `init` line or module moved into the status.
+
+    Both are returned unchanged if the job's setup did not fail.
+    """
     others, _, last = stderr_tail.rpartition("\n")
     if ended.exit_code != _SETUP_FAILED_EXIT_CODE or not last.startswith(_SETUP_ERROR_PREFIX):
         return ended, stderr_tail
@@ -59,7 +65,10 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
 
 
 def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
-    """Build the job for a dispatch. Raises `TaskFailedError` with the cause `REJECTED` if a secret is missing."""
+    """Build the `Job` to run for an attempt: its commands, environment variables, secrets and resources.
+
+    Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
+    """
     env = {**base, **spec.env}
     if spec.environment is not None:
         home = spec.environment.path

@@ -34,7 +34,7 @@ _STREAMS: Final[dict[bytes, Literal["stdout", "stderr"]]] = {b"o": "stdout", b"e
 
 
 class FullLogStore:
-    """Stores the full logs of one site. Every method blocks on disk I/O."""
+    """Keeps complete copies of job logs that are too long for the database. Every method blocks on disk I/O."""
 
     def __init__(self, directory: Path, get_retention: Callable[[], timedelta]) -> None:
         """Create the store. `get_retention` returns the current retention time for logs."""
@@ -103,7 +103,10 @@ def _iter_redacted_text(reader: JobOutputReader, redactor: SecretRedactor) -> It
 
 
 LIVE_LOG_BYTES: Final = 1024 * 1024
-"""How much of a log is followed live, and how much of its end is read afterwards. Both exceed what the worker keeps."""
+"""How much of a log's start is read while the job runs, and how much of its end is read afterwards.
+
+This is more than the worker keeps of either part.
+"""
 POLL_READ_BYTES: Final = 256 * 1024
 STDERR_TAIL_CHARS: Final = 2048
 
@@ -141,14 +144,20 @@ class JobLogFollower:
         return self._remaining_bytes <= 0
 
     def read(self, *, ended: bool) -> None:
-        """Read a limited amount of new output. If the job has ended, read the rest, skipping ahead if it is long."""
+        """Read some of the job's new output into the buffer.
+
+        If the job has ended, read all the rest or, if that is very long, only its end.
+        """
         if ended:
             self._read_rest()
         elif self._remaining_bytes > 0:
             self._read_chunk(min(self._remaining_bytes, POLL_READ_BYTES))
 
     def _read_chunk(self, max_bytes: int) -> int:
-        """Read up to `max_bytes` into `_pending`, where they survive a cancellation, and return how many were read."""
+        """Read up to `max_bytes` of the job's output into the `_pending` buffer, and return how many bytes were read.
+
+        The text is buffered instead of returned, so that it is not lost if the awaiting coroutine is cancelled.
+        """
         with self._read_lock:
             size = 0
             for stream, data, missing in self._reader.read(max_bytes):
@@ -170,7 +179,7 @@ class JobLogFollower:
             self._pending.append((stream, self._stream_redactors[stream].feed(b"", final=True), 0))
 
     def flush(self) -> None:
-        """Pass the text that has been read to the assignment's log."""
+        """Forward the job output that `read` has buffered to the attempt's log."""
         while self._pending:
             stream, text, missing = self._pending.pop(0)
             if stream == "stderr":

@@ -140,7 +140,7 @@ def _build_output_error(reason: str) -> TaskFailedError:
 
 
 class DecidingStep(NamedTuple):
-    """The result of the step that determines a job's outcome.
+    """The result of the command (`before`, main or `after`) that determines whether a job succeeded.
 
     Attributes:
         status: The job's status according to that step.
@@ -154,7 +154,10 @@ class DecidingStep(NamedTuple):
 
 
 def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingStep:
-    """Select the step that determines the outcome. A job that was stopped externally keeps its own status."""
+    """Decide which of a job's commands (`before`, main or `after`) determines its outcome, and return that result.
+
+    A job that was stopped from outside, other than by its timeout, keeps its overall status.
+    """
     steps = {step.part: step for step in status.parts}
     if not steps or status.stop_reason not in (None, "timeout"):
         return DecidingStep(status)

@@ -32,7 +32,10 @@ class JobStatusPoller:
         return self._waiting.get(job.ref)
 
     def wait_for_change(self, job: JobHandle) -> asyncio.Future[None]:
-        """Return a future that completes when a job's wait reason changes or the job ends. Only one waiter per job."""
+        """Return a future that completes when a queued job starts, ends or gets a new reason for being queued.
+
+        Each job can have only one such future at a time.
+        """
         change = self._changes[job.ref] = asyncio.get_running_loop().create_future()
         return change
 

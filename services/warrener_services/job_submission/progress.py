@@ -26,7 +26,10 @@ _POLL_INTERVAL_S: Final = 2.0
 
 
 def report_wait(assignment: Assignment, reason: str, *, down: bool = False) -> None:
-    """Show what a job is waiting for in place of its progress. `down` means that its target is unreachable."""
+    """Set an attempt's progress message to the reason why its job is waiting. An empty reason clears it.
+
+    `down` means that the job's target is unreachable.
+    """
     if assignment.redact is not None:
         reason = assignment.redact(reason)
     message = sanitize_progress_message(reason)
@@ -67,7 +70,10 @@ class JobProgressTracker:
         self._is_waiting = reason is not None
 
     async def read_with_retry(self, read: Callable[[], T]) -> T:
-        """Read from the target in a thread. While the target is unreachable, show that as the wait reason and retry."""
+        """Call `read` in a thread and return its result, retrying for as long as the job's target is unreachable.
+
+        In the meantime, the attempt's progress message reports the outage.
+        """
         since = None
         while True:
             try:
@@ -90,7 +96,7 @@ class JobProgressTracker:
             self._latest_line = self._reader.read_progress()
 
     def flush(self) -> None:
-        """Update the assignment's progress from the line that was last read."""
+        """Report the progress line that `read` last read as the attempt's progress, if it has changed."""
         if self._latest_line and self._latest_line != self._line:
             self._line = self._latest_line
             parsed = parse_progress_line(self._redaction.redact_text(self._line))

@@ -79,7 +79,10 @@ def _collect_strings(value: Json) -> list[str]:
 
 
 def _build_alternation(values: Sequence[str]) -> str:
-    """Return a pattern for values with the same first character. Factoring it out makes mismatches fast."""
+    """Return a regular expression that matches any of the values, which must all start with the same character.
+
+    That character is factored out, so that text which does not match is skipped quickly.
+    """
     return f"{re.escape(values[0][0])}(?:{'|'.join(re.escape(value[1:]) for value in values)})"
 
 

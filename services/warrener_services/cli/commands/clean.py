@@ -82,9 +82,9 @@ def clean(
 def clean_site(
     settings: Settings, retention: RetentionPolicy, *, on_target: bool, dry_run: bool, as_json: bool, yes: bool
 ) -> None:
-    """List the items to delete, ask for confirmation, and delete them.
+    """List a site's old run directories and unused environments, ask for confirmation, and delete them.
 
-    With `on_target`, clean the worker's target, which may have its own file system.
+    With `on_target`, clean the target on which this worker runs its jobs, which may have its own file system.
     """
     from warrener.fs.retention import CleanupResult, select_removals
     from warrener_services.job_submission.factory import create_provider
@@ -126,7 +126,7 @@ def clean_site(
 
 @contextmanager
 def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator[Cleaner]:
-    """Yield the cleaner of a remote target, or else that of this host's site."""
+    """Yield the object that deletes old run directories: on the `remote` target if given, or else on this host."""
     import asyncio
 
     from warrener.fs.site import SiteLayout
@@ -154,7 +154,7 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
 
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> RetentionPolicy:
-    """Build a retention policy from the options. Raise `InvalidRequestError` if one is invalid."""
+    """Build a retention policy from the command-line options. Raise `InvalidRequestError` if one is invalid."""
     from warrener.fs.retention import RetentionPolicy
     from warrener.scheduling.retries import parse_duration
 

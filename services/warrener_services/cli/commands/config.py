@@ -138,7 +138,7 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
 
 
 def _fetch_dynamic_value(name: str) -> str | None:
-    """Return a setting's override, or `None` if it has none or the gateway is unavailable."""
+    """Return the value that `warrener config set` gave a setting, or `None` if it has none or the gateway is down."""
     from warrener.config.dynamic import DYNAMIC_SETTINGS
 
     if name not in DYNAMIC_SETTINGS:

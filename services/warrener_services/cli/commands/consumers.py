@@ -54,14 +54,17 @@ _OffsetsArgument = Annotated[list[int] | None, typer.Argument(metavar="OFFSET", 
 
 
 class _ConsumerCommands:
-    """The commands that triggers and sources share. `command` is the command line of their group."""
+    """The CLI commands that data triggers and event sources have in common, such as `list` and `pause`.
+
+    `command` is the command line that precedes their names, such as `warrener data triggers`.
+    """
 
     def __init__(self, consumer_type: ConsumerType, command: str) -> None:
         self._consumer_type = consumer_type
         self._command = command
 
     def create_group(self, help_text: str, epilog: str) -> typer.Typer:
-        """Create the group. The methods' docstrings are templates for the help of its commands."""
+        """Create the CLI command group. The docstrings of the methods below are templates for the commands' help."""
         group = create_group(help_text, epilog)
         methods: dict[str, Callable[..., None]] = {
             "list": self.overview,

@@ -57,7 +57,7 @@ def health(
 
 
 def _list_endpoints(address: str | None) -> list[str]:
-    """Return the given endpoint, or the one in the settings, or else all sockets in the health directory."""
+    """Return the health endpoints to query: `address`, or else `WARRENER_HEALTH`, or else all local health sockets."""
     from warrener.config.settings import Settings
 
     settings = Settings.read()
@@ -72,7 +72,10 @@ def _list_endpoints(address: str | None) -> list[str]:
 
 
 def _fetch_health(endpoint: str, *, live: bool) -> HealthReport | str:
-    """Return a service's report, or an error message. With `live`, an empty string means that it responded."""
+    """Return a service's health report, or an error message if the request fails.
+
+    With `live`, only check that the service responds, and return an empty string if it does.
+    """
     import httpx
     from pydantic import ValidationError
 

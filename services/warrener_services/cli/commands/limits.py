@@ -40,7 +40,7 @@ _EPILOG = """
   warrener admin limits hold tape --for 2h     # reserve one unit for yourself
 """
 _PENDING_HOLD_S = 10.0
-"""The lifetime of a hold that is not granted yet. It is short, so that the hold expires if the command is killed."""
+"""How long a reservation lasts until it is granted. This is short, so that it expires if the command is killed."""
 _POLL_INTERVAL_S, _QUIET_POLLS = 0.5, 4
 
 limits = create_group("Manage concurrency and rate limits that all runs share.", _EPILOG)
@@ -136,7 +136,7 @@ def release_limit(
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Release a hold before it expires.
+    """Release a reservation made with `hold` before it expires.
 
     Example: warrener admin limits release tape HOLD
     """

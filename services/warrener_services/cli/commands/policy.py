@@ -133,7 +133,7 @@ def _print_policy(found: SchedulingPolicyView) -> None:
 
 
 def _format_policy_lines(policy: SchedulingPolicy) -> Iterator[str]:
-    """Yield a line for each rule and quota, and one for the shares."""
+    """Yield one line of text for each rule and quota of the scheduling policy, and one for its fair-share weights."""
     for rule in policy.rules:
         yield f"rule: when {rule.when}: {_format_fields({'class': rule.task_class or None, 'priority': rule.priority})}"
     for owner, quota in policy.quotas.items():

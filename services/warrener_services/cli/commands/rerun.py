@@ -117,7 +117,7 @@ def rerun(
 def _send_concurrently(
     send: Callable[[Client, str], RunCommandResponse], runs: Sequence[str]
 ) -> tuple[list[RunCommandResponse], list[InvalidRequestError]]:
-    """Send a run command for each run, and return the responses and the rejections.
+    """Call `send` for each run, and return the responses and the errors of the requests that were rejected.
 
     The requests are concurrent, because each of them waits for a scheduler.
     """

@@ -228,7 +228,7 @@ def resume(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: Js
 
 
 def _pause_or_resume_scope(selector: str, reason: str | None, *, as_json: bool) -> None:
-    """Pause the scope that a selector such as `class=batch` names, or resume it if `reason` is `None`."""
+    """Pause all tasks that match a selector such as `class=batch`, or resume them if `reason` is `None`."""
     scope, _, name = selector.partition("=")
     if scope not in _PAUSE_SCOPES:
         raise InvalidRequestError(
@@ -278,7 +278,10 @@ def update(
 
 
 def send_run_command(send: Callable[[Client], RunCommandResponse], message: str, *, as_json: bool) -> None:
-    """Send a run command, and print `message` or, if the command is still pending, the reason for that."""
+    """Send a command such as pause or skip for a run, and print `message` with the run's ID filled in.
+
+    If no scheduler has applied the command yet, print the reason for that instead.
+    """
     with open_client() as client:
         run = send(client)
     print_result(run, run.pending or message.format(run.id, run.id), as_json=as_json)

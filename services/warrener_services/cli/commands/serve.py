@@ -89,7 +89,7 @@ def run_service_and_exit(name: str, run: Callable[[Settings], Awaitable[None]], 
 
 
 def _add_service(name: str, help_text: str) -> None:
-    """Add the command for the service in the package `warrener_services.NAME`."""
+    """Add the command `warrener serve NAME`, which runs the service in the package `warrener_services.NAME`."""
 
     @serve.command(name, help=f"{help_text}\n\nExample: warrener serve {name}")
     def run() -> None:

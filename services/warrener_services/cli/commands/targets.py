@@ -235,7 +235,7 @@ def clean(
 
 
 def _load_target_settings(name: str | None) -> Settings:
-    """Return the local settings. Raise `InvalidRequestError` if they are not for the named target."""
+    """Return this host's settings. Raise `InvalidRequestError` if they configure a target other than `name`."""
     from warrener.config.settings import Settings
     from warrener.core.task_queues import LOCAL_TARGET
     from warrener.core.validation import format_name

@@ -131,7 +131,7 @@ def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -
 
 
 def _list_problem_members(found: Sequence[WorkerView], members: Sequence[MemberView]) -> list[MemberView]:
-    """Return the members that need a row of their own: those that are not alive, or have unregistered workers."""
+    """Return the Serf members (hosts) that are not alive, or that advertise workers which are not in `found`."""
     registered = {worker.name for worker in found}
     hosts = (member for member in members if not member.is_query_only)
     return [member for member in hosts if member.status != "alive" or set(member.workers) - registered]
@@ -235,7 +235,7 @@ def _watch_workers(client: Client) -> int:
 
 
 def _watch_as_table(client: Client) -> None:
-    """Redraw the table every second."""
+    """Show a table of the workers, and redraw it every second."""
     from rich.console import Group
     from rich.live import Live
     from rich.text import Text
@@ -255,7 +255,7 @@ def _watch_as_table(client: Client) -> None:
 
 
 def _watch_as_lines(client: Client) -> None:
-    """Print one line per state change, for pipes and log files."""
+    """Print a line whenever a worker or host changes its state. This is used for pipes and log files."""
     before: dict[str, str] = {}
     is_unavailable = False
     while True:
@@ -333,7 +333,7 @@ def undrain(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOpti
 
 
 def parse_next_time(text: str, after: datetime, option: str) -> datetime:
-    """Parse a timestamp, or a local time of day as its next occurrence after `after`.
+    """Parse a timestamp, or a local time of day such as `22:00`, which means the first such time after `after`.
 
     Raises `InvalidRequestError` if the text is neither.
     """

@@ -43,7 +43,7 @@ async def check_broker(settings: Settings) -> list[Finding]:
 
 
 def _list_queue_owners(settings: Settings) -> list[str]:
-    """Return the names under which this host's broker user may be allowed to create a queue.
+    """Return the service names to try when creating a test queue, which broker permissions restrict by name.
 
     A worker may use only its own name and the autoscaler only `autoscaler`. Other services may use any name.
     """

@@ -38,7 +38,7 @@ _MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 @dataclass(frozen=True, slots=True)
 class DirectoryDiagnostics:
-    """Facts about a directory or, if it does not exist yet, about its nearest existing parent."""
+    """The free space, file system and write speed of a directory, or of its nearest parent if it does not exist."""
 
     path: Path
     purpose: str
@@ -65,7 +65,10 @@ async def check_secrets(settings: Settings) -> list[Finding]:
 
 
 async def check_directory(purpose: str, settings: Settings) -> list[Finding]:
-    """Check the directory for a purpose. Return no findings if the same path is checked for another purpose."""
+    """Check the free space and permissions of the state, site or archive directory, as named by `purpose`.
+
+    If several purposes share a directory, only the first of them gets findings.
+    """
     paths = _get_directories(settings)
     first = next(name for name, path in paths.items() if path == paths[purpose])
     return list(evaluate_directory(_inspect_directory(purpose, paths[purpose]))) if first == purpose else []
@@ -77,7 +80,7 @@ async def check_executables(settings: Settings) -> list[Finding]:
 
 
 async def check_resource_limits(settings: Settings) -> list[Finding]:
-    """Check which of the resources that jobs request can be enforced as limits."""
+    """Check which of the resources that jobs request, such as memory and cores, this host can enforce."""
     if settings.batch_system:
         return [skipped("resources", "the batch system enforces the jobs' resource limits")]
     return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
@@ -146,7 +149,7 @@ def _get_file_system_type(existing_dir: Path) -> str:
 
 
 def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[Finding]:
-    """Yield the findings for a directory."""
+    """Yield findings on whether a directory is writable, has enough free space, and is on a fast, persistent disk."""
     subject = f"{diagnostics.purpose} directory"
     space = f"{diagnostics.free_bytes / 1024**3:.1f} GiB free"
     if diagnostics.used_bytes:

@@ -32,7 +32,7 @@ async def check_membership(settings: Settings) -> list[Finding]:
 
 
 async def _check_embedded_agent(settings: Settings) -> list[Finding]:
-    """Check the prerequisites for a service to run its own agent, then the agent in the configured directory."""
+    """Check that a service could start its own Serf agent, then check the agent that such a service has started."""
     try:
         find_serf_binary()
         plan = await build_agent_config(settings)
@@ -70,7 +70,7 @@ async def _check_agent_at(url: str) -> list[Finding]:
 
 
 def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
-    """Yield the findings for an agent that accepted the connection."""
+    """Yield findings on a reachable Serf agent: whether it has peers, uses encryption, and sees failed members."""
     alive = [member for member in members if member.status is MemberStatus.ALIVE]
     failed = [
         member.name for member in members if member.status is MemberStatus.FAILED and QUERY_ONLY_TAG not in member.tags

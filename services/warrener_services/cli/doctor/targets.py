@@ -53,7 +53,7 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
 async def check_applications(
     provider: TargetProvider, name: str, target: TargetSpec, targets_config: TargetsConfig
 ) -> AsyncIterator[Finding]:
-    """Run a target's `init` lines, and check that each of its applications exists once its modules are loaded."""
+    """Check that a target's `init` shell lines succeed, and that each of its applications is installed there."""
     if target.init:
         result = await provider.run_command(wrap_with_setup(SetupSpec(init=target.init), ["true"]))
         if result is None:
@@ -155,7 +155,7 @@ async def _evaluate_test_job(
 
 
 async def check_target_host(settings: Settings) -> list[Finding]:
-    """Run the quick checks of the target's plug-in, and check the access to other sites."""
+    """Check the host on which this worker's jobs run, and its access to other sites, skipping the slow checks."""
     if get_target_type(settings) == LOCAL_TYPE:  # The checks of this host cover the local target.
         return [
             skipped(HOST_SUBJECT, "jobs run on their worker's host, without a batch system"),
@@ -165,7 +165,7 @@ async def check_target_host(settings: Settings) -> list[Finding]:
 
 
 async def check_accounts(settings: Settings) -> list[Finding]:
-    """Report the accounts under which jobs run."""
+    """Report the user accounts under which the jobs on each target run."""
     try:
         return list(evaluate_accounts(await _fetch_targets_config(settings), settings))
     except WarrenerError:
@@ -245,7 +245,7 @@ async def _check_against_targets_file(provider: TargetProvider, job_timeout_s: f
 
 
 def _evaluate_target_type(provider: TargetProvider, name: str, target: TargetSpec) -> Iterator[Finding]:
-    """Report the entries of a target that the worker's type of target does not support."""
+    """Yield a fault for each part of a target's definition that this worker cannot honour, such as batch options."""
     if target.type not in (None, own_type := get_target_type(provider.settings)):
         message = f"the type of {name} is {target.type}, but this worker's target has the type {own_type}"
         yield fault("targets file", message, "correct WARRENER_TARGET_URL, WARRENER_BATCH_SYSTEM or the file")

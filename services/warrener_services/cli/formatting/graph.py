@@ -101,7 +101,10 @@ def _sort_topologically(names: Sequence[str], successors: Mapping[str, Sequence[
 
 
 def _assign_column(name: str, columns: list[str | None], near: int = 0) -> int:
-    """Return the column that leads to a task. If it has none, allocate the first free column from `near` onwards."""
+    """Return the column of the drawing whose vertical line leads to a task.
+
+    If the task has no column yet, it gets the first free one from index `near` onwards.
+    """
     if name in columns:
         return columns.index(name)
     column = next((n for n in range(near, len(columns)) if columns[n] is None), len(columns))

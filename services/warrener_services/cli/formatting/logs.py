@@ -64,14 +64,17 @@ def _write_chunk(stream: str, chunk: LogChunkView | FullLogChunkView, *, as_json
 
 
 def _pin_run(client: Client, run: str) -> str:
-    """Replace `last` with an ID, so that all pages come from the same run even if another is submitted meanwhile."""
+    """Return the run's ID if `run` is the alias `last`, and otherwise return `run` unchanged.
+
+    All pages of a log then come from the same run, even if another is submitted meanwhile.
+    """
     return client.get_status(run, max_tasks=0).id if run == LAST_RUN_NAME else run
 
 
 def print_logs(
     client: Client, run: str, task: str, *, streams: Sequence[Stream], attempt: int | None, follow: bool, as_json: bool
 ) -> None:
-    """Print the given streams of an attempt. With `follow`, continue until the attempt can produce no more output."""
+    """Print an attempt's stdout, stderr or both. With `follow`, continue until it can produce no more output."""
     run, chosen = _pin_run(client, run), attempt
     readers = [_LogStreamReader(name, as_json) for name in streams]
     end = waited = 0
@@ -101,7 +104,9 @@ def _explain_empty_log(task: TaskDetailView, attempt: int | None) -> str:
 
 
 def _print_interleaved(readers: Sequence[_LogStreamReader], end: int, *, wait: bool) -> int:
-    """Print the buffered chunks in order, continuing from offset `end`, and return the new offset.
+    """Print the buffered stdout and stderr chunks in the order in which the task wrote them.
+
+    `end` is the offset in the combined output up to which the log has been printed. The new offset is returned.
 
     With `wait`, stop at a gap, because the missing chunk may still arrive.
     """

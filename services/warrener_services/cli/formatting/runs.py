@@ -169,14 +169,17 @@ def _format_audit_entry(entry: AuditEntryView) -> str:
 
 
 def _format_command_options(detail: Mapping[str, Json]) -> str:
-    """Format the options of a run command or, for a rescue, the number of completed tasks that it reused."""
+    """Format the options of a user's action on a run, such as `without downstream tasks`, for the audit log.
+
+    For a run that was started from a rescue file, format the number of completed tasks that it reused.
+    """
     if (done := detail.get("done")) is not None:
         return f" of {len(done):,} done task{'' if len(done) == 1 else 's'}"
     return "".join(f" {label}" for option, label in _OPTION_LABELS.items() if detail.get(option))
 
 
 def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
-    """Yield the changes that a revision made to parameters, the priority and task fields."""
+    """Yield a short text for each parameter, priority or task field that a user's update to a run changed."""
     before = detail.get("was", {}).get("params", {})
     for name, value in detail.get("params", {}).items():
         if name not in before or before[name] != value:

@@ -127,7 +127,7 @@ def _load_plugin_workers(settings: Settings, apps: Sequence[Worker]) -> list[_Pl
 
 
 def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool = False) -> Settings:
-    """Read the settings from the environment, overriding those that would require external servers."""
+    """Read the settings for `warrener up`, overriding those that would require external servers."""
     overrides: dict[str, object] = {
         "broker": BROKER,
         "gossip": "static://",
@@ -250,13 +250,16 @@ async def _print_banner_when_ready(
 
 
 async def _check_ready(settings: Settings, is_ready: _ReadinessCheck) -> str:
-    """Return what is not ready, or an empty string once runs can be submitted and executed."""
+    """Return an empty string if the gateway and all workers are ready, and otherwise an error message."""
     async with AsyncClient(settings.listen_url, token=settings.token) as client:
         return "" if await is_ready(client) else "the gateway or a worker is not ready yet"
 
 
 async def _is_ready(client: AsyncClient, expected: int, since: datetime) -> bool:
-    """Return whether enough workers have sent a heartbeat since the start. Those of earlier starts are listed too."""
+    """Return whether the gateway can reach its database, and `expected` workers have sent a heartbeat after `since`.
+
+    The time matters because the gateway also lists the workers of an earlier `warrener up`.
+    """
     try:
         health = await client.get_health()
         return health.store and sum(item.last_heartbeat_at >= since for item in await client.list_workers()) >= expected

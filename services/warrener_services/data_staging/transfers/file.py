@@ -62,13 +62,13 @@ from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, recei
 
 
 class LocalTransfer(DirectoryTransfer):
-    """The base class for files on this host. Subclasses define how a location maps to a path."""
+    """The base class for reading and writing files on this host. Subclasses map locations to paths."""
 
     is_remote = False
 
     @abstractmethod
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
-        """Resolve a location to a file. Raises `TaskFailedError` with the cause `REJECTED` if it is not allowed."""
+        """Return the local path for a location. Raise `TaskFailedError` (cause `REJECTED`) if access is not allowed."""
 
     def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
         return open_local_source(self.resolve(location), location)
@@ -118,7 +118,7 @@ class LocalTransfer(DirectoryTransfer):
 
 
 class RunDirectory(LocalTransfer):
-    """The files of one run. Locations are paths relative to the run directory."""
+    """Reads and writes the files in one run's directory. Locations are paths relative to that directory."""
 
     def __init__(self, site: SiteLayout, directory: Path) -> None:
         # The root is the directory of all runs, because a job could replace its run directory with a symlink.
@@ -230,7 +230,7 @@ def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:
 
 @asynccontextmanager
 async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | None = None) -> AsyncIterator[SourceFile]:
-    """Open a local file as a source. `name` and `to` are only used in messages."""
+    """Open a local file for reading, as the source of a transfer. `name` and `to` are only used in messages."""
     try:
         async with acquire_in_thread(lambda: open_source(file), os.close) as descriptor:
             file_stat = os.fstat(descriptor)
@@ -247,7 +247,7 @@ async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | No
 
 
 def _set_error_path(error: OSError, path: Path) -> OSError:
-    """Put the full path into an error that names a file, because a relative name would be ambiguous."""
+    """Return an `OSError` with its file name replaced by the full path, because a relative name would be ambiguous."""
     if error.filename is not None:
         error.filename = str(path)
     return error
@@ -312,7 +312,10 @@ def _get_free_bytes(directory: ConfinedPath) -> int | None:
 
 
 def _commit_directory(staging: ConfinedPath, directory: ConfinedPath, paths: Sequence[str]) -> None:
-    """Rename the staging directory if the destination does not exist, or else move its files one by one."""
+    """Move the files of a finished transfer from the staging directory to the destination directory.
+
+    If the destination does not exist yet, the staging directory is renamed as a whole.
+    """
     old, new = (ConfinedPath(confined.root, confined.names[:-1]) for confined in (staging, directory))
     with open_parent_dir(staging, create=True) as dir_fd:
         sync_filesystem(dir_fd)

@@ -12,20 +12,23 @@ from warrener.transfers.base import TRANSFERS, Transfer, TransferContext
 
 
 class TransferRegistry(AsyncCloseable):
-    """The transfers of one worker. Each is created on first use, so that a broken plug-in affects only its scheme."""
+    """The file transfer plug-ins of one worker, by URL scheme.
+
+    Each is created on first use, so that a broken plug-in affects only its own scheme.
+    """
 
     def __init__(self, settings: SiteSettings) -> None:
         self.context = TransferContext(settings, SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file))
         self._transfers: dict[str, Transfer] = {}
 
     def load(self, scheme: str) -> Transfer:
-        """Return the transfer for a scheme. Raises `InvalidRequestError` if it is missing, broken or misconfigured."""
+        """Return the transfer plug-in for a URL scheme. Raise `InvalidRequestError` if it is missing or unusable."""
         if scheme not in self._transfers:
             self._transfers[scheme] = TRANSFERS.load(scheme).from_context(self.context)
         return self._transfers[scheme]
 
     def get_for_url(self, url: str) -> Transfer:
-        """Return the transfer for a task's URL. Raises `TaskFailedError` if this worker cannot provide it."""
+        """Return the transfer plug-in for a URL. Raise `TaskFailedError` if this worker has no usable one."""
         try:
             return self.load(url.partition(":")[0])
         except InvalidRequestError as error:

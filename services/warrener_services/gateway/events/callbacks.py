@@ -43,18 +43,24 @@ def validate_output_json(value: Json, label: str) -> Json:
 
 
 async def check_token(gateway: GatewayContext, token: str) -> None:
-    """Raise `NotFoundError` for an unknown token. This check keeps unauthorized callers away from the journal lock."""
+    """Raise `NotFoundError` unless a callback token belongs to a task.
+
+    This check only reads, so that a caller without a valid token cannot take the event journal's lock.
+    """
     await gateway.read(lambda tx: _find_task_by_token(tx, token))
 
 
 async def handle_callback(gateway: GatewayContext, token: str, request: CallbackRequest) -> CallbackResponse:
-    """Store the first callback for a token and ignore repeats. Raise `NotFoundError` if the token is unknown."""
+    """Store the result that an external system has sent for a deferred task, which its callback token identifies.
+
+    Only the first result for a token is stored. An unknown token raises `NotFoundError`.
+    """
     body = dump_json({"output": validate_output_json(request.output, "output"), "error": request.error})
     return await gateway.write_journal(partial(_store_callback, token, body))
 
 
 def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
-    """Return the task that a token belongs to, and whether the token's try is still in progress."""
+    """Return the task that a callback token belongs to, and whether the try that issued it is still in progress."""
     found = DEFER_TOKEN.fullmatch(token)
     for row in tx.tasks.load([TaskRef(RunId(found[1]), int(found[2]))] if found else []).values():
         state = row.wait_state
@@ -83,7 +89,10 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
 
 
 def _can_accept(wait: WaitRow | None, key: str) -> bool:
-    """Return whether the wait for a token's callback is still to begin, or is open and not being cancelled."""
+    """Return whether a task can still accept the callback whose token has the digest `key`.
+
+    It can if it has not started waiting for that callback yet, or if it is waiting and is not being cancelled.
+    """
     if wait is None or (condition := load_only_condition(wait, CallbackCondition)).key != key:
         return True
     return wait.is_open and condition.progress.cancellation is None

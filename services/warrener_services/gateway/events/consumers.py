@@ -37,12 +37,12 @@ _PREVIEW_CHARS = 300
 
 
 def build_consumer_name(consumer_type: ConsumerType, project: str, name: str) -> str:
-    """Return the name under which a consumer is stored in the database."""
+    """Return the name under which an event source or a data trigger is stored in the database."""
     return format_source_topic(name) if consumer_type == "source" else format_topic("trigger", project, name)
 
 
 def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
-    """Return a consumer's row. Raise `NotFoundError` if it does not exist."""
+    """Return the row of an event source or data trigger. Raise `NotFoundError` if it does not exist."""
     if (row := rows.consumers.get_one(name)) is not None:
         return row
     consumer_type = name.partition(":")[0]
@@ -58,7 +58,7 @@ def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
 
 
 def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
-    """Build the API view of a consumer, including its lag and its delivery counts."""
+    """Build the API view of an event source or data trigger, with its counts of unread and processed events."""
     links = rows.links.list_where_in("name", [row.name], role="consumes")
     lag = sum(
         rows.entries.count(MAX_RESPONSE_ITEMS, after=max(row.offset, item.since), topic=item.topic) for item in links
@@ -75,7 +75,10 @@ def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
 def list_deliveries(
     rows: EventQueries, name: str, outcome: str | None, before: int | None, limit: int
 ) -> list[DeliveryView]:
-    """Return a consumer's most recent deliveries. Raise `NotFoundError` if the consumer does not exist."""
+    """Return the latest events of an event source or data trigger, each with the outcome of processing it.
+
+    Raise `NotFoundError` if the source or trigger does not exist.
+    """
     filters = {"consumer": get_consumer(rows, name).name} | ({} if outcome is None else {"outcome": outcome})
     found = []
     for item in rows.deliveries.find(limit, after=before, backwards=True, **filters):
@@ -92,7 +95,7 @@ def list_deliveries(
 
 
 def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, request: ConsumerActionRequest) -> int:
-    """Pause or resume a consumer, or replay or discard its dead letters. Return the number of changes.
+    """Pause or resume an event source or trigger, or replay or discard its dead letters. Return the change count.
 
     Raises:
         NotFoundError: If the consumer or one of the requested dead letters does not exist.

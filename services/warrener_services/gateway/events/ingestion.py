@@ -48,7 +48,7 @@ _BAD_SIGNATURE_MESSAGE = (
 
 
 class RawEvent(NamedTuple):
-    """An event as it was received. A source ignores a repeated `id` while the journal still has the original."""
+    """An external event as it was received. It is a duplicate if an event with the same `id` is still stored."""
 
     body: bytes
     id: str | None
@@ -58,7 +58,7 @@ class RawEvent(NamedTuple):
 async def store_events(
     gateway: GatewayContext, source: str, events: Sequence[RawEvent], *, enforce_size: bool = True
 ) -> StoredEventsResponse:
-    """Commit events from a source to the journal.
+    """Store incoming events of an event source in the event journal, and return their offsets after the commit.
 
     Raises:
         NotFoundError: If the source does not exist.

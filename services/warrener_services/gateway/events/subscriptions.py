@@ -150,7 +150,7 @@ _MAX_BACKOFF_S = 30
 
 
 async def push_forever(gateway: GatewayContext, name: str) -> None:
-    """Push a subscription's events until cancelled."""
+    """Keep sending a subscription's events to its webhook or AMQP queue, until cancelled."""
     http = RestrictedHttpClient(gateway.hosts)
     while True:
         try:
@@ -160,7 +160,9 @@ async def push_forever(gateway: GatewayContext, name: str) -> None:
 
 
 async def push_page(gateway: GatewayContext, http: RestrictedHttpClient, name: str) -> float:
-    """Push the next page of events, unless there is none or another gateway holds the lease.
+    """Send a subscription's next page of events to its webhook or AMQP queue.
+
+    Nothing is sent if there are no new events, or if another gateway holds the lease on this subscription.
 
     Returns:
         The number of seconds to wait before the next call.

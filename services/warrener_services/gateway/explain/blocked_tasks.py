@@ -61,7 +61,7 @@ class RunExplanationContext:
         return None if wait_type is None else self.waits.get(format_wait_name(task.ref, wait_type))
 
     def describe_past_waits(self, task: TaskRow) -> str:
-        """Describe how a task's earlier waits ended, if the task has moved past them."""
+        """Return sentences on what a task waited for before it ran (`awaits` or a cache lookup), or an empty string."""
         await_wait, cache_wait = (self.get_wait(task, wait_type) for wait_type in (WaitType.AWAITS, WaitType.CACHE))
         if not task.attempt or (task.state is TaskState.DEFERRED and task.wait_type is not WaitType.CALLBACK):
             return ""
@@ -71,7 +71,10 @@ class RunExplanationContext:
 
 
 def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunExplanationContext:
-    """Load the rows needed to explain these tasks. Groups are counted with the scheduler's own `RunThrottle`."""
+    """Load the concurrency groups, maps, event waits and circuit breakers that may be blocking these tasks.
+
+    Group usage is counted with the scheduler's own `RunThrottle`, so that both agree.
+    """
     active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.groups else []
     throttle = RunThrottle.from_active(run.group_limits, (row.policy.groups for row in active))
     full: dict[str, list[TaskRow]] = {group: [] for group in throttle.full_groups}
@@ -92,7 +95,7 @@ def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[T
 
 
 def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
-    """Return the name of the map that may still create an item with this name, or `None` if there is none."""
+    """Return the `for_each` task that may still create an item called `name`, or `None` if there is no such task."""
     map_name, bracket, _ = name.partition("[")
     numbers = tx.tasks.get_numbers_by_name(run.id, [name, map_name]) if bracket and name.endswith("]") else {}
     if name in numbers or map_name not in numbers:
@@ -115,7 +118,7 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
     context: RunExplanationContext,
     now: datetime,
 ) -> str:
-    """Explain a waiting task by the first condition that blocks it."""
+    """Explain why a task is not ready yet: its dependencies, a pause, a delay or a concurrency limit."""
     if run.is_reopening:
         return f"Its run is about to resume; see `warrener why {run.id}`."
     if task.unmet_needs:
@@ -238,7 +241,10 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationCont
 
 
 def explain_event_wait(task: TaskRow, context: RunExplanationContext, now: datetime) -> str | None:
-    """Explain a deferred task that is waiting for the event processor. Return `None` for any other task."""
+    """Explain which event, data, cached result or callback a deferred task is waiting for.
+
+    Return `None` if the task is waiting for something else.
+    """
     wait = context.get_wait(task, task.wait_type)
     if wait is None or not wait.is_open or not wait.message:
         return (

@@ -48,9 +48,10 @@ _MAX_DURATION_ROWS = 5_000
 
 
 def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: datetime) -> list[FairShareView]:
-    """Return the recent fair-share usage per task queue and key, largest first.
+    """Return how much of each task queue each owner or project has recently used, largest usage first.
 
-    A key's entitlement is its weight relative to those of all keys that have recently used the task queue.
+    Each view also has the share to which that owner or project is entitled: its weight relative to the weights of all
+    recent users of the task queue.
     """
     if policy.shares is None:
         return []
@@ -78,7 +79,7 @@ def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: dateti
 
 
 class PlacementExplainer:
-    """Explains task placement from a snapshot of the workers and the database."""
+    """Explains which workers could run a task and why none has it yet, from a snapshot of the database."""
 
     def __init__(
         self,
@@ -101,7 +102,10 @@ class PlacementExplainer:
         }
 
     def describe_pause(self, keys: Iterable[SuspensionKey]) -> str | None:
-        """Describe the first of a task's (scope, name) pairs that is paused. Return `None` if none is paused."""
+        """Describe the pause that blocks a task, and how to end it. Return `None` if there is no such pause.
+
+        `keys` are the things that the task belongs to, as pairs such as `("class", "batch")`.
+        """
         pause = self._suspensions.find_active(keys)
         if pause is None:
             return None
@@ -112,7 +116,7 @@ class PlacementExplainer:
         )
 
     def explain_placement(self, task: TaskRow, run: RunRow) -> str | None:
-        """Explain why a ready task has not been placed.
+        """Explain why a ready task has not been assigned to a worker.
 
         Return `None` if any worker could run the task and no capacity is reserved.
         """
@@ -141,7 +145,10 @@ class PlacementExplainer:
         return "; ".join([self.describe_candidates(task.task_queue, candidate), *reservations, *rounds[:1]])
 
     def describe_reserve_conflict(self, task_queue: TaskQueue, task_slots: int, task_class: str) -> str | None:
-        """Explain that a task would fit only by using strictly reserved slots. Return `None` if that is not so."""
+        """Explain that a multi-slot task cannot start because too many slots are reserved for other task classes.
+
+        Return `None` if strict reserves are not what prevents the task from fitting.
+        """
         if task_slots == 1 or task_queue not in self.policy.reserves:
             return None
         up = [node for node in self.list_nodes(task_queue) if self.is_up(node)]
@@ -154,7 +161,7 @@ class PlacementExplainer:
         return f"{message}: add slots or reduce the reserves" if open_slots < task_slots <= slots else None
 
     def describe_queue_position(self, task: TaskRow, run: RunRow) -> str:
-        """Return additional sentences about the ready tasks ahead of a task, and about its fair-share usage."""
+        """Return sentences that say which ready tasks are ahead of a task, and how fair share affects it."""
         ahead = self.tx.tasks.list_ahead_of(task, self._list_competing_queues(task), _MAX_COUNTED_AHEAD)
         if not ahead:
             message = " No ready task is ahead of it."
@@ -170,7 +177,7 @@ class PlacementExplainer:
         return message + (f" {share}." if (share := self.describe_fair_share(task.task_queue, run)) else "")
 
     def _list_competing_queues(self, task: TaskRow) -> list[SchedulingKey]:
-        """Return the non-empty ready queues whose tasks may compete with this task for the same workers."""
+        """Return the keys of the queues of ready tasks that may compete with this task for the same workers."""
         served = (worker.task_queues for worker in self._worker_rows)
         task_queues = {task.task_queue}.union(*(value for value in served if task.task_queue in value))
         return [
@@ -180,9 +187,9 @@ class PlacementExplainer:
         ]
 
     def describe_fair_share(self, task_queue: TaskQueue, run: RunRow) -> str:
-        """Describe how much of a task queue the run's fair-share key has used.
+        """Describe how much of a task queue the run's owner or project has recently used, and its fair share.
 
-        The result is empty if fair share is disabled, or if no other key has used the task queue.
+        The result is empty if fair share is disabled, or if nobody else has used the task queue.
         """
         share = self._shares.get((task_queue, getattr(run, self.policy.shares.by))) if self.policy.shares else None
         if share is None or share.entitled == 1:
@@ -193,7 +200,7 @@ class PlacementExplainer:
         )
 
     def _get_placement_methods(self, task_queue: TaskQueue) -> set[str]:
-        """Return the placement methods that the schedulers used for a task queue in their latest rounds."""
+        """Return the names of the algorithms with which the schedulers last assigned a queue's tasks to workers."""
         return {
             value.task_queues[task_queue].method for value, _ in self._demands if task_queue in value.task_queues
         } - {""}
@@ -268,7 +275,7 @@ class PlacementExplainer:
         )
 
     def _list_reservations(self, task: TaskRow, nodes: Sequence[PlacementNode]) -> Iterator[str]:
-        """Yield the reservations and constraints that keep free capacity from the task, or hold capacity for it."""
+        """Yield a phrase for each reservation, planned drain or placement rule that affects where a task can start."""
         policy = task.policy
         reserved = [
             (item.worker, *self._reserved[WorkerName(item.worker)]) for item in nodes if item.worker in self._reserved

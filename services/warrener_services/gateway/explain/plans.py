@@ -99,7 +99,7 @@ def build_plan_view(
 
 
 def _describe_external_waits(task: TaskPlan, *fields: str) -> list[str]:
-    """Describe how a task's timing depends on events outside its run."""
+    """Return a note for each of `fields` (`awaits`, `cache`, `defer`) that a task uses, on how it affects timing."""
     data = {**task.spec.get("data", {}), **task.spec.get("item_data", {})} if task.policy.uses_events else {}
     return [f"{task.name} {_EXTERNAL_WAIT_TEXT[field]}" for field in fields if field in data]
 
@@ -111,7 +111,7 @@ def _estimate_duration_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
 
 
 class _TaskSpan(NamedTuple):
-    """The timing of a task, including all of its items.
+    """The predicted timing of a task. For a `for_each` task, it covers all items.
 
     Attributes:
         added_s: The time from the end of its dependencies to its own end.
@@ -130,7 +130,10 @@ def _compute_spans(
     durations_s: Sequence[float],
     limits: Mapping[str, LimitRow],
 ) -> list[_TaskSpan]:
-    """Compute the span of each task. A map runs its items in waves, as many at a time as its limits allow."""
+    """Predict how much time each task of a run adds after its dependencies have finished.
+
+    A `for_each` task runs its items in waves, as many at a time as its limits allow.
+    """
     slots = cache(partial(_count_slots, explainer))
     spans = [_TaskSpan(seconds) for seconds in durations_s]
     maps = [task for task in plan.tasks if _get_for_each(task) and math.isfinite(durations_s[task.n])]
@@ -209,7 +212,10 @@ def _describe_placement(
 def _list_lower_bounds(
     explainer: PlacementExplainer, plan: RunPlan, durations_s: Sequence[float], limits: Mapping[str, LimitRow]
 ) -> Iterator[tuple[float, str]]:
-    """Yield lower bounds on a run's duration, with reasons, from each task queue's slots and each limit and rate."""
+    """Yield lower bounds on a run's duration in seconds, each with a phrase that names the bottleneck.
+
+    There is one bound for the slots of each task queue, and one for each concurrency limit and rate limit.
+    """
     work, taken, starts = defaultdict[TaskQueue, float](float), defaultdict[str, float](float), Counter[str]()
     for task in plan.tasks:
         items = _count_items(plan, task)
@@ -250,7 +256,7 @@ def _list_blockers(
 
 
 def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) -> Iterator[str]:
-    """Yield warnings about things other than a run's own work that may delay it."""
+    """Yield warnings about fair shares, reserved slots and concurrent runs that may delay a planned run."""
     for task_queue in sorted({task.scheduling_key.task_queue for task in plan.tasks}):
         if share := explainer.describe_fair_share(task_queue, run):
             yield share

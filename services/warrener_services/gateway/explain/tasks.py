@@ -277,7 +277,7 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
 def _explain_no_worker_at_site(
     task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime
 ) -> str:
-    """Explain a task whose task queue has workers, but none at the task's site."""
+    """Explain that a task cannot start because the workers that could run it are all at other sites."""
     site, alive = task.site or run.site, [item for item in workers if item.state == "up"]
     prefix = f"It is ready, but no worker for {_describe_queue(task)} is running at site {site}"
     if not task.site:
@@ -323,7 +323,7 @@ def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerVie
 
 
 def _explain_site_unavailable(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> str:
-    """Explain what `on_site_lost: fail` will do if the site stays unavailable."""
+    """Return a warning that the task will fail if its run's site stays down, or an empty string if it will not."""
     if not _is_waiting_for_site(task, run, workers):
         return ""
     return f" The task will fail if site {run.site} stays unavailable for WARRENER_SITE_LOST_AFTER."
@@ -366,7 +366,7 @@ def _explain_queue_position(task: TaskRow) -> str:
 
 
 def _format_rough_duration(seconds: float) -> str:
-    # show two digits below 10 s
+    # Durations below 10 s are shown with two significant digits.
     return format_duration(timedelta(seconds=seconds)) if seconds >= 10 else f"{seconds:.2g} s"  # noqa: PLR2004
 
 

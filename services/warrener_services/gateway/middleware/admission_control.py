@@ -45,7 +45,7 @@ class AdmissionController:
 
     @contextmanager
     def admit(self, *, submission: bool, size_bytes: int) -> Iterator[None]:
-        """Count a request for the duration of the context. Raise `OverloadedError` if it would exceed a limit."""
+        """Count a request as in progress inside the `with` block. Raise `OverloadedError` if there are too many."""
         demand = {"requests": 1, "submissions": int(submission), "bytes of request bodies": size_bytes}
         for resource, maximum in self._limits.items():
             if demand[resource] and self._in_use[resource] + demand[resource] > maximum:
@@ -62,7 +62,7 @@ class AdmissionController:
 
     @contextmanager
     def admit_large(self) -> Iterator[None]:
-        """Admit a submission that exceeds the usual body limit. Raise `OverloadedError` if another is in progress."""
+        """Allow one oversized submission inside the `with` block. Raise `OverloadedError` if another is in progress."""
         if self._has_large_request:
             raise OverloadedError(
                 "the gateway is already processing another large workflow; the request was not processed. "

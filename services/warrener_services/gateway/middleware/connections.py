@@ -36,7 +36,7 @@ MAX_UNAUTHENTICATED_BURST = 500
 """The maximum number of all unauthenticated connections. A legitimate client may open a hundred at the same time."""
 _GRACE_S = 2.0
 MAX_PER_ADDRESS = 100
-"""Above this number of connections, an IP address loses its idle ones. This does not apply to Unix sockets."""
+"""If one IP address has more connections than this, its idle ones are closed. Unix sockets are exempt."""
 _MIN_READ_BYTES = 64 * 1024
 """The minimum amount of a long response that a client must read within each `IO_TIMEOUT_S`."""
 _SWEEP_INTERVAL_S = 1.0

@@ -43,13 +43,13 @@ _SECURITY_HEADERS = [
     (b"cache-control", b"no-store"),
 ]
 _CLOSE_HEADER = (b"connection", b"close")
-"""With this header, a client that is still sending could lose the response.
+"""The header that closes the connection. A client that is still sending could then lose the response.
 
 An authenticated client is therefore allowed to finish sending a rejected body, which is discarded.
 """
 _MAX_ANONYMOUS_REQUESTS = 64
 _REQUEST_TIMEOUT_STATUS = 408
-# this is a message, not a token
+# The linter mistakes this error message for a hard-coded token.
 _NO_TOKEN = "the token is missing or invalid; set WARRENER_TOKEN to the token that the gateway was started with"  # noqa: S105
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
 _DEFINITION_PATHS = ("/rerun", "/change")
@@ -68,7 +68,10 @@ class _RequestRejectedError(Exception):
 
 
 class RequestGuardMiddleware:
-    """Admits requests with a valid token. If no token is configured, the socket's permissions control access."""
+    """ASGI middleware that checks each request's bearer token, body size and the gateway's load before routing it.
+
+    If no token is configured, the socket's file permissions control access.
+    """
 
     def __init__(
         self,
@@ -121,7 +124,7 @@ class RequestGuardMiddleware:
         return any(route.matches(scope)[0] is Match.FULL for route in self._open_routes)
 
     async def _read_admitted_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
-        """Apply admission control, then read the whole body, whether or not it is chunked."""
+        """Read a request's whole body, after checking that it is not too large and the gateway is not overloaded."""
         size_bytes, submission, max_bytes = _get_declared_size(scope), is_submission(scope), _get_max_body_bytes(scope)
         if size_bytes > max_bytes:
             raise _build_too_large_error(scope, max_bytes)
@@ -203,7 +206,7 @@ def _is_json(scope: Scope) -> bool:
 
 
 def _replay_body(body: bytes, receive: Receive) -> Receive:
-    """Return a `receive` function that returns the buffered body, and then further events such as a disconnection."""
+    """Return an ASGI `receive` function that first returns a body that was already read, then defers to `receive`."""
     pending: list[AsgiMessage] = [{"type": "http.request", "body": body, "more_body": False}]
 
     async def replay() -> AsgiMessage:

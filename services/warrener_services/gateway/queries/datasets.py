@@ -33,7 +33,7 @@ def build_dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
 
 
 def get_version(rows: EventQueries, project: str, path: str, version: int | None) -> DatasetVersionRow:
-    """Return a version of a partition, by default the latest. Raise `NotFoundError` if it does not exist."""
+    """Return a version of a data set partition, by default the latest. Raise `NotFoundError` if it does not exist."""
     name, partition = split_data_path(project, path)
     for row in rows.versions.find(
         1, backwards=True, topic=name, partition=partition, **({} if version is None else {"version": version})
@@ -48,7 +48,10 @@ def get_version(rows: EventQueries, project: str, path: str, version: int | None
 def build_dataset_detail(
     rows: EventQueries, project: str, path: str, versions: Sequence[DatasetVersionRow], now: datetime
 ) -> DatasetDetailView:
-    """Build the detail view of a data set with the given versions. Raise `NotFoundError` if nothing refers to it."""
+    """Build the detail view of a data set, with the given versions and the workflows that produce and use it.
+
+    Raise `NotFoundError` if the data set does not exist and no workflow or event source refers to it.
+    """
     name, partition = split_data_path(project, path)
     row, links = rows.datasets.get_one(name), rows.links.find(MAX_PAGE_SIZE, topic=name)
     if row is None and not links:
@@ -85,7 +88,10 @@ def build_dataset_detail(
 def get_lineage(
     rows: EventQueries, start: DatasetVersionRow, direction: LineageDirection
 ) -> tuple[list[PartitionView], bool]:
-    """Return a version and its upstream or downstream versions, nearest first, and whether the list was truncated."""
+    """Return a data set version and the versions that it derives from (upstream) or that derive from it.
+
+    The nearest versions come first. The second result says whether the list was truncated.
+    """
     found, sources = [start], {start.offset: list[int]()}
     for version in found:
         for other in (_list_upstream_versions if direction == "upstream" else _list_downstream_versions)(rows, version):

@@ -74,7 +74,10 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
 
 
 def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
-    """Return the holds on a limit. A hold is granted once the schedulers have released enough of their allocations."""
+    """Return the reservations that users have made on a named limit with `warrener admin limits hold`.
+
+    A reservation is marked as granted once the schedulers have freed enough units of the limit for it.
+    """
     free = get_limit_maximum(name, tx.limits.get_maximums()) or 0
     free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
     return [
@@ -91,7 +94,7 @@ def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
 
 
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
-    """Describe the first of a task's limits that has no capacity for it. Return `None` if all have capacity."""
+    """Describe the first named limit that has too few free units for a task, or return `None` if there is none."""
     for name, units, keep in parse_limit_uses(task.limits):
         if keep != KEEP_FOR_ATTEMPT and task.scheduling_key.retained_limits:
             continue  # The task already holds this limit.

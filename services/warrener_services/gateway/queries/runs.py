@@ -115,7 +115,7 @@ def _build_unknown_task_error(tx: Transaction, run: RunRow, name: str) -> NotFou
 
 
 def find_task_with_upstream(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow, Sequence[TaskRow]]:
-    """Return the same as `find_task`, plus the task's dependencies, which can include all other tasks of the run."""
+    """Return a run, its task with this name, and the tasks that this task depends on. Raise as `find_task` does."""
     run, task = find_task(tx, prefix, name)
     needs = tx.tasks.load([TaskRef(run.id, need) for need, _ in tx.tasks.list_needs(task.ref)])
     return run, task, sorted(needs.values(), key=attrgetter("n"))
@@ -143,7 +143,10 @@ def _parse_stored_json(text: str | None) -> Json:
 
 
 def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
-    """Return whether a finished run has a pending command that will resume it, so clients must keep waiting."""
+    """Return whether a finished run is about to become active again, because a command such as a rerun is pending.
+
+    Clients that wait for the run must then keep waiting.
+    """
     return run.state in FINAL_RUN_STATES and any(
         item.action in REOPENING_ACTIONS for item in tx.commands.list_by_run(run.id)
     )
@@ -302,7 +305,10 @@ _MAX_RESULT_CHARS = 1024 * 1024
 
 
 def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[RunResult]:
-    """Yield the results of the runs that are finished or unknown, up to the size limit of one response."""
+    """Yield the result of each finished run, and an empty result for each unknown run ID.
+
+    Unfinished runs are skipped. The iteration stops early once the outputs exceed the size limit of a response.
+    """
     known = tx.runs.get_finished_flags(runs)
     yield from (RunResult(run=run) for run in runs if run not in known)
     finished = [run for run, is_finished in known.items() if is_finished]

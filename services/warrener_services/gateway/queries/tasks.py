@@ -23,7 +23,7 @@ from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.gateway.queries.runs import build_task_views, build_views
 
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
-"""The format of a change cursor: a change number, and a digest of the era in which that number is valid."""
+"""The format of the `since` cursor: a change number, and a digest that changes when such numbers become invalid."""
 
 
 def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str | None) -> TaskPage:

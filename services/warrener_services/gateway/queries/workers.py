@@ -30,7 +30,7 @@ def build_worker_views(tx: Transaction, workers: Sequence[WorkerRow], now: datet
 
 
 def _is_table_maintained(tx: Transaction, now: datetime) -> bool:
-    """Return whether the scheduler that writes the `workers` table is alive."""
+    """Return whether the scheduler that records worker heartbeats in the database is alive."""
     shard = tx.shards.list_all()[WORKER_TABLE_SHARD]
     return shard.leader is not None and (shard.at is None or now - shard.at < HEARTBEAT_OVERDUE_AFTER)
 
@@ -46,7 +46,10 @@ def _build_view(worker: WorkerRow, now: datetime) -> WorkerView:
 
 
 def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -> list[PlacementNode]:
-    """Return the workers of a task queue, including unavailable ones, as placement nodes without tasks."""
+    """Convert the workers of a task queue into inputs for the placement algorithm, with all their capacity free.
+
+    Workers that are currently unavailable are included.
+    """
     nodes = []
     for worker in workers:
         if task_queue in worker.task_queues:
@@ -69,7 +72,7 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
 
 
 def describe_planned_drain(drain: SuspensionRow, now: datetime) -> str:
-    """Describe when a planned suspension of workers begins and ends."""
+    """Describe when a scheduled drain, during which workers get no new tasks, begins and ends."""
     return f"a drain scheduled from {format_time(drain.begins_at or drain.at, now)}{_format_drain_end(drain, now)}"
 
 

@@ -139,7 +139,10 @@ async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -
 def _add_file_version(
     versions: ConfigFileQueries, name: str, request: ApplyFileRequest, now: datetime
 ) -> ConfigFileRow:
-    """Store a validated file as the next version. Raise `ConflictError` if it is not based on the latest version."""
+    """Store a targets file or scheduling policy as its next version.
+
+    Raise `ConflictError` if `request.after` is not the latest version, because someone else has applied one.
+    """
     row, newest = ConfigFileRow(request.after + 1, dump_json(request.file), request.by, now), versions.get_latest()
     if newest is not None and (newest.version, newest.text) == (row.version, row.text):
         return newest  # This is a retry of a request whose response was lost.
@@ -152,7 +155,7 @@ def _add_file_version(
 
 
 def _get_file_view_fields(row: ConfigFileRow | None) -> dict[str, Any]:
-    """Return the fields of the API view for a file version, or for version 0 if there is none."""
+    """Return the API view fields for a stored targets file or scheduling policy, or version 0 if `row` is `None`."""
     if row is None:
         return {"version": 0}
     return {"version": row.version, "file": json.loads(row.text), "by": row.by, "at": row.at}

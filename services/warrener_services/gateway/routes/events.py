@@ -66,7 +66,10 @@ async def receive_webhook(source: NameText, request: Request, gateway: GatewayDe
 
 
 async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
-    """Reject an unknown token before the body is validated, because validation can be slow."""
+    """Return a callback token from the URL, or raise `NotFoundError` if no task has it.
+
+    As a FastAPI dependency, this runs before the body is validated, which can be slow.
+    """
     await callbacks.check_token(gateway, token)
     return token
 
@@ -192,7 +195,7 @@ async def list_deliveries(
 async def pause_consumer(
     consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
-    """Pause a trigger or source. It keeps its offset."""
+    """Pause a trigger or source. Its events are queued until it is resumed."""
     return await _apply_action(gateway, consumer, "pause", request)
 
 
@@ -200,7 +203,7 @@ async def pause_consumer(
 async def resume_consumer(
     consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
-    """Resume a paused trigger or source from its offset."""
+    """Resume a paused trigger or source, starting with the first event that it has not processed."""
     return await _apply_action(gateway, consumer, "resume", request)
 
 
@@ -208,7 +211,7 @@ async def resume_consumer(
 async def replay_deliveries(
     consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
-    """Process the dead letters of a trigger or source again, with its current rule."""
+    """Process the dead letters (failed events) of a trigger or source again, with its current definition."""
     return await _apply_action(gateway, consumer, "replay", request)
 
 

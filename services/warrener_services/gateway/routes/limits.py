@@ -116,7 +116,7 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, request: HoldReque
 
 @router.delete("/{name}/holds/{hold}", summary="Release a hold")
 async def release_limit(name: LimitNameParam, hold: HoldIdParam, gateway: GatewayDep) -> HoldView:
-    """Release a hold. Its part of the limit becomes available to tasks within a second."""
+    """End a reservation (hold) on a limit. Tasks can use the reserved units again within a second."""
     view = await gateway.read(lambda tx: _get_hold_view(tx, name, hold))
     await gateway.write(lambda tx: tx.limits.release_hold(hold))
     return view

@@ -174,7 +174,10 @@ def _load_revisable_run(tx: Transaction, prefix: str, action: CommandAction) -> 
 
 
 def _apply_pending_revisions(tx: Transaction, run: RunRow) -> RunRow:
-    """Return the run as it will be after all pending revisions, so that the next revision can build on them."""
+    """Return a run's row with the changes applied that users have requested but no scheduler has processed yet.
+
+    The changes affect its definition, parameters and priority. The next change can then build on them.
+    """
     for command in tx.commands.list_by_run(run.id):
         detail = json.loads(command.detail or "{}")
         if "digest" in detail:

@@ -76,7 +76,10 @@ async def end_suspension(scope: SuspensionScope, name: NameParam, gateway: Gatew
 
 
 async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, name: str) -> list[str]:
-    """Return the names that can be drained or paused. Workflows, owners and projects do not have to exist yet."""
+    """Return the names that can be drained or paused in a scope, such as all known hosts for the scope `host`.
+
+    For workflows, owners and projects, `name` itself is returned, because they do not have to exist yet.
+    """
     files = await gateway.get_admin_files()
     if scope in WORKER_SCOPES:
         workers = await gateway.read(lambda tx: tx.workers.list_recent(gateway.clock.now()))
@@ -101,7 +104,7 @@ async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, nam
 
 
 def _suggest_drain(scope: SuspensionScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
-    """Suggest a drain that the user may have meant: the same name in another scope, or a similar name."""
+    """Return a hint for a user who tried to end a drain that does not exist, such as a similar name."""
     if scope == "target":
         return "; see `warrener admin targets list`"
     other = "host" if scope == "worker" else "worker"

@@ -77,7 +77,10 @@ async def _check_store(gateway: GatewayContext) -> bool:
 
 
 async def _check_broker(gateway: GatewayContext) -> str:
-    """Return the broker's current error, if any. This publishes a message, because only publishers learn of alarms."""
+    """Return the broker's current error, or an empty string if it is healthy.
+
+    The check publishes a message, because RabbitMQ reports memory and disk alarms only to publishers.
+    """
     try:
         async with asyncio.timeout(_PROBE_TIMEOUT_S):
             if not gateway.broker.get_error():

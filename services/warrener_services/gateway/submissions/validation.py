@@ -151,9 +151,10 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
 def _plan_rescue(
     definition: WorkflowDefinition, planner: SubmissionPlanner, row: RunRow, request: RunRequest, *, is_single: bool
 ) -> RescuePlan:
-    """Plan a run that has a rescue file.
+    """Plan a submitted run that skips the completed tasks listed in its rescue file.
 
-    The runs of a submission share one definition, so generated tasks are added to it only if there is a single run.
+    The runs of a submission share one definition. Tasks that the earlier run generated are therefore added to it only
+    if the submission has a single run.
     """
     assert request.rescue is not None
     if row.not_before is not None:

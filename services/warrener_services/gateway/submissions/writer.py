@@ -150,7 +150,7 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
 
 
 def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:
-    """Describe how the existing run with a key differs from the requested one, or return an empty string."""
+    """Return a note if an idempotency key was reused with another workflow or other parameters, or else `""`."""
     if existing is requested:
         return ""
     if existing.digest != requested.digest:
@@ -168,7 +168,7 @@ _RETRY_AFTER_S = 5.0
 
 
 class BacklogLimiter:
-    """Rejects submissions while the backlog, as estimated by this gateway, is at its limit."""
+    """Rejects submissions while too many accepted runs are waiting for a scheduler to start them."""
 
     def __init__(self, limit: Callable[[], int]) -> None:
         """Create a limiter. `limit` returns the current limit."""
@@ -178,7 +178,7 @@ class BacklogLimiter:
         self._lock = asyncio.Lock()
 
     async def add(self, runs: int, now: datetime, count: Callable[[int], Awaitable[int]]) -> None:
-        """Add runs to the backlog, or raise `OverloadedError` if it is full.
+        """Count new runs towards the backlog of unstarted runs, or raise `OverloadedError` if it is full.
 
         `count` returns the size of the backlog in the database, counting no further than its argument.
         """

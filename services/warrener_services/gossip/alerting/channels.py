@@ -31,14 +31,17 @@ _RETRYABLE_STATUSES = frozenset({408, 425, 429})
 
 
 def classify_http_status(status: int) -> SendStatus:
-    """Map an HTTP status to a send status. A redirect counts as a rejection, because it is not the configured URL."""
+    """Classify a webhook's HTTP status as `sent`, `retry` or `refused`.
+
+    A redirect counts as `refused`, because notifications go only to the configured URL.
+    """
     if 200 <= status < 300:  # noqa: PLR2004 - HTTP
         return "sent"
     return "retry" if status >= 500 or status in _RETRYABLE_STATUSES else "refused"  # noqa: PLR2004 - HTTP
 
 
 class WebhookSender:
-    """Posts notifications to webhooks, which are identified by the names used in destinations."""
+    """Posts alert notifications to the configured webhooks, each of which is identified by a name."""
 
     def __init__(self, settings: AlertSettings, urls: Mapping[str, str]) -> None:
         """Load the TLS settings and check the secret. Raise `InvalidSettingsError` if either is unusable."""
@@ -49,7 +52,10 @@ class WebhookSender:
             read_secret_file(self._secret, "WARRENER_WEBHOOK_SECRET")
 
     async def post(self, name: str, body: Mapping[str, Any]) -> SendResult:
-        """Post a notification. Its `id` lets the receiver detect a duplicate, which can follow a lost response."""
+        """Post a notification to the webhook called `name`, and return the result.
+
+        If the response is lost, the notification is posted again. Its `id` lets the receiver detect the duplicate.
+        """
         url = self._urls.get(name)
         if url is None:
             return SendResult("refused", f"{name}: this webhook is no longer configured")

@@ -25,7 +25,7 @@ from warrener.scheduling.retries import format_duration
 
 _PREDICTION_PAGE_SIZE = 200
 _MAX_PREDICTED_TASKS = 10_000
-"""Larger runs are skipped, and one poll stops after this many tasks."""
+"""The number of tasks after which one poll stops predicting deadlines. Runs with more tasks are never checked."""
 _MAX_PATH_STEPS = 6
 
 
@@ -64,7 +64,10 @@ class DeadlinePredictor:
         self._incident_cursor = 0
 
     def poll(self, tx: Transaction, now: datetime) -> list[Alert]:
-        """Return new alerts, and resolutions for the alerts of runs that have finished."""
+        """Check the next batch of runs, and return an alert for each one that will probably miss a deadline.
+
+        The result also resolves the earlier alerts of runs that have since finished.
+        """
         found = [*self._iter_resolutions(tx)]
         runs = self._load_next_runs(tx, now)
         latest = tx.alerts.get_latest([build_incident_key(AlertKind.DEADLINE_AT_RISK, run.id) for run in runs])
@@ -152,7 +155,7 @@ class DelayThresholds:
 
 
 class DelayMonitor:
-    """Polls the database for delays.
+    """Polls the database for missed or endangered deadlines, stuck runs and large backlogs, and creates alerts.
 
     It may report the same delay repeatedly, because the alert processor merges repeats into one incident. Each poll is
     given the database's time, which can move backwards.
@@ -222,7 +225,10 @@ class DelayMonitor:
         return [_build_stuck_alert(run, now) for incident, run in stuck.items() if incident not in running]
 
     async def _find_recovered_runs(self, before: datetime) -> list[Alert]:
-        """Return resolutions for runs that are no longer stuck. Each call checks one page of the open incidents."""
+        """Return alerts that resolve the "run is stuck" incidents of runs that have ended or made progress.
+
+        Each call checks one page of the open incidents.
+        """
 
         def query(tx: Transaction) -> tuple[Sequence[AlertRow], Mapping[str, UnfinishedRun]]:
             rows = tx.alerts.list_unresolved(AlertKind.RUN_STUCK, _PAGE_SIZE, self._incident_cursor)

@@ -35,7 +35,7 @@ _MAX_SPAN_WINDOWS = 12
 
 @dataclass(frozen=True, slots=True)
 class IncidentChange:
-    """The start or the resolution of an incident."""
+    """The start or the end of an incident, which is a problem that one or more identical alerts report."""
 
     row: AlertRow
     resolved: bool
@@ -118,7 +118,10 @@ def classify_alerts(
 
 
 def get_group_key(alert: Alert, destination: AlertDestination) -> str:
-    """Return the key by which an alert is grouped: its severity and quiet hours. Each test has its own group."""
+    """Return the key that decides which alerts share a notification: those with equal severity and quiet hours.
+
+    A test alert always gets a notification of its own.
+    """
     if alert.kind == AlertKind.TEST:
         return f"{_TEST_GROUP_PREFIX}{alert.subject}"
     return f"{alert.severity} {destination.quiet_hours_key}".rstrip()
@@ -131,7 +134,10 @@ def group_into_notifications(
     now: datetime,
     new_token: Callable[[], str],
 ) -> list[NotificationRow]:
-    """Return the notifications that are new or have been extended. `latest` has the last one of each group."""
+    """Add incidents that started or ended to notifications, and return those that were created or changed.
+
+    `latest` has the most recent notification for each pair of destination and group key.
+    """
     known = dict(latest)
     touched: dict[tuple[str, str], tuple[NotificationRow, NotificationContent]] = {}
     for change in changes:
@@ -170,7 +176,11 @@ def _open_notification(
 def compute_due_time(
     last: NotificationRow | None, group: str, destination: AlertDestination, now: datetime
 ) -> tuple[datetime, timedelta]:
-    """Return when the notification after `last` is due, and the span for collecting further alerts after it."""
+    """Return when a new notification is to be sent, and for how long after that further alerts are collected.
+
+    `last` is the previous notification of the same group and destination. While alerts keep arriving, each collection
+    period is twice as long as the one before, up to a maximum.
+    """
     urgent = group == Severity.CRITICAL
     initial_span, max_span = (
         (min(URGENT_SPAN, destination.window), destination.window)

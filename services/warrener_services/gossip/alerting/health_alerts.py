@@ -27,7 +27,7 @@ STABLE_AFTER = timedelta(minutes=5)
 
 
 class MemberAlerts:
-    """Tracks the state of each member in order to raise and resolve membership alerts.
+    """Raises and resolves alerts for cluster hosts (Serf members) that fail, leave or keep failing and recovering.
 
     After a restart, the service does not know which alerts are open, so it reports every recovery. A recovery without
     an open alert has no effect.
@@ -76,7 +76,10 @@ class MemberAlerts:
             yield _build_failed_alert(member)
 
     def collect_stabilized(self, now: datetime) -> list[Alert]:
-        """Return the alerts for members that have stopped flapping, whether they are now alive or failed."""
+        """Resolve the flapping alerts of hosts that have had no new failure for `STABLE_AFTER`, and return the alerts.
+
+        A host that has stayed down also gets an ordinary failure alert.
+        """
         alerts: list[Alert] = []
         for name, member in list(self._flapping.items()):
             if now - self._failures[name][-1] >= STABLE_AFTER:
@@ -135,7 +138,7 @@ def _build_flapping_resolution(member: Member, departure: MembershipEventType | 
 
 
 MIN_OUTAGE_DURATION = timedelta(seconds=10)
-"""Shorter outages do not raise an alert. A broker restart takes longer than this."""
+"""How long an outage must last to raise an alert. A broker restart takes longer than this."""
 
 OUTAGE_REPEAT_INTERVAL = timedelta(minutes=1)
 """How often an outage alert is repeated. Another service that can reach the component may have resolved it."""
@@ -183,7 +186,7 @@ class _Outage:
 
 @dataclass(slots=True)
 class OutageAlerts:
-    """Tracks component outages in order to raise and resolve their alerts."""
+    """Raises and resolves alerts for outages of the broker, the database and the Serf agent."""
 
     components: Mapping[str, _MonitoredComponent]
     _outages: dict[str, _Outage] = field(default_factory=dict)
@@ -195,7 +198,10 @@ class OutageAlerts:
         known.reason = reason
 
     def record_available(self, component: str, now: datetime) -> list[tuple[Alert, datetime]]:
-        """Record that a component was reached. Return any resolution to raise, with its time."""
+        """Record that a component is reachable, and return the alert that resolves its outage, if one is needed.
+
+        The first contact after a start always gives such an alert, because an earlier process may have raised one.
+        """
         outage = self._outages.pop(component, None)
         first = component not in self._reached
         self._reached.add(component)

@@ -63,7 +63,10 @@ _MAX_BUFFERED_INCIDENTS = 10_000
 
 
 class AlertProcessor(HealthListener):
-    """The alert processor of one gossip service. It buffers local alerts in memory, so that callers never block."""
+    """Collects alerts, stores them in the database, groups them into notifications, and sends those.
+
+    Alerts that this process raises are first buffered in memory, so that callers never block.
+    """
 
     def __init__(
         self,
@@ -213,7 +216,10 @@ class AlertProcessor(HealthListener):
         return messages
 
     def _parse_delivery(self, delivery: Delivery) -> tuple[Alert, datetime, str]:
-        """Parse the alert in a message. Any worker can send one, so only ordinary kinds of alerts are accepted."""
+        """Return the alert in a broker message, with its time and the message's ID.
+
+        Any worker can send such a message, so test alerts and run completion alerts raise `InvalidMessageError`.
+        """
         message = decode(delivery.kind, delivery.body, AlertMessage)
         # A test alert would go to every address immediately, even during quiet hours.
         if message.alert_kind == AlertKind.TEST:
@@ -234,7 +240,7 @@ class AlertProcessor(HealthListener):
                 self._has_unprocessed.clear()
 
     async def _process_batch(self) -> bool:
-        """Process a batch of stored alerts. Return whether there may be more."""
+        """Turn a batch of unprocessed alerts into incidents and notifications. Return whether there may be more."""
         if not await self._store.read(lambda tx: tx.alerts.list_unprocessed(1)):
             return False
         try:

@@ -107,7 +107,7 @@ def _format_counts(content: NotificationContent) -> Iterator[str]:
 
 
 def _is_resolved(row: AlertRow) -> bool:
-    """Return whether an alert is shown as resolved. A notice that a run has ended is never shown that way."""
+    """Return whether to label an alert as resolved. A notice to a run's owner that the run has ended never is."""
     return row.resolved_at is not None and row.alert.kind not in OWNER_ALERT_KINDS
 
 

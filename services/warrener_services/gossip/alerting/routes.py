@@ -36,7 +36,9 @@ _MAX_QUIET_PERIODS = 14
 
 
 class QuietHours(BaseModel):
-    """A recurring quiet period: its start and end times, the days on which it starts, and its time zone.
+    """A recurring period, such as every night, during which only critical alerts are sent.
+
+    It has a start and an end time, the days on which it starts, and a time zone.
 
     If `to` is earlier than `from`, the period ends on the next day.
     """
@@ -193,7 +195,7 @@ class AlertRoutesFile(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class AlertDestination:
-    """One destination of an alert, with its timing rules.
+    """An email address or webhook that receives an alert, with the rules for when it may be notified.
 
     Attributes:
         address: The destination, as `mail:ADDRESS` or `webhook:NAME`.
@@ -219,13 +221,13 @@ class AlertDestination:
         return hashlib.blake2b(text.encode(), digest_size=4).hexdigest()
 
     def merge(self, other: AlertDestination) -> AlertDestination:
-        """Combine the timing rules of two routes that lead to the same address."""
+        """Combine two routes to the same address: use the shorter window, and be quiet only while both routes are."""
         return AlertDestination(self.address, min(self.window, other.window), self.quiet + other.quiet)
 
 
 @dataclass(frozen=True, slots=True)
 class AlertRouter:
-    """All alert routes, plus a default route for alerts that match none of them."""
+    """Decides which email addresses and webhooks receive an alert. Unmatched alerts take the default route."""
 
     routes: tuple[AlertRoute, ...] = ()
     default_route: AlertRoute | None = None
@@ -289,7 +291,7 @@ class AlertRouter:
 
 
 def get_owner_addresses(tx: Transaction, alerts: Sequence[Alert]) -> dict[Alert, str]:
-    """Return the owner's confirmed email address for each alert that a run's `notify` field has requested."""
+    """Map each alert that a run's owner asked for with `notify` to that owner's confirmed email address."""
     owners = {alert: alert.owner for alert in alerts if alert.kind in OWNER_ALERT_KINDS}
     late = {alert: RunId(alert.subject.partition("/")[0]) for alert in alerts if alert.kind in _DEADLINE_KINDS}
     subscribed = {run.id: run.owner for run in tx.runs.load({*late.values()}).values() if run.notify_late}

@@ -107,9 +107,10 @@ _REJECTED_GIVE_UP_AFTER = timedelta(days=1)
 
 
 class NotificationSender:
-    """Claims and sends the due notifications in the database.
+    """Sends the notifications in the database that are due, and records each result.
 
-    `lease_s` is how long another process's claim may show no progress before this sender takes it over.
+    A process first marks a notification as its own (claims it), so that no other process sends it too. If a claim shows
+    no progress for `lease_s` seconds, another process takes it over.
     """
 
     def __init__(
@@ -164,7 +165,10 @@ class NotificationSender:
                 await self._claim(notification, tasks)
 
     def _can_claim(self, notification: NotificationRow) -> bool:
-        """Return whether a notification is unclaimed, or its claim has shown no progress for a whole lease."""
+        """Return whether this process may send a notification.
+
+        It may if no process has claimed the notification, or if the claim has shown no progress for `lease_s` seconds.
+        """
         if notification.claimed_by is None:
             return True
         now_s, state = asyncio.get_running_loop().time(), (notification.claimed_by, notification.tries)
@@ -262,7 +266,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(slots=True)
 class _DestinationState:
-    """The outage that a destination was last notified of, and the earliest time of its next notification."""
+    """The database outage that a recipient was last told about, and the earliest time for its next notification."""
 
     notified_outage_at: datetime | None = None
     not_before: datetime = _EPOCH
@@ -270,14 +274,17 @@ class _DestinationState:
 
 
 class FallbackNotificationSender:
-    """Sends alerts without the database: once per outage, and at most once per window, to each destination."""
+    """Sends the alert about a database outage directly, because it cannot be stored like other alerts.
+
+    Each destination is notified once per outage, and at most once per alert window.
+    """
 
     def __init__(self, *, channels: NotificationChannels, routes: AlertRouter, process_id: str) -> None:
         self._channels, self._routes, self._process_id = channels, routes, process_id
         self._destinations: dict[str, _DestinationState] = {}
 
     async def notify(self, alert: Alert, since: datetime, now: datetime) -> None:
-        """Notify the destinations that are due about an outage. Call this repeatedly while the outage lasts."""
+        """Send the outage alert to each destination that has not had it yet. Call this repeatedly during the outage."""
         async with asyncio.TaskGroup() as tasks:
             for destination in self._routes.get_destinations(alert):
                 state = self._destinations.setdefault(destination.address, _DestinationState())

@@ -121,9 +121,10 @@ def create_tls_context(ca: Path | None) -> ssl.SSLContext:
 
 
 class SmtpSender:
-    """Sends email through the configured SMTP servers, with failover.
+    """Sends email through the configured SMTP servers, trying the next one if a server fails.
 
-    A server that may already have the email is tried first, followed by the server that accepted the previous email.
+    If an earlier try to send the same email was not confirmed, that try's server comes first. Otherwise, the server
+    that accepted the previous email does.
     """
 
     def __init__(self, settings: AlertSettings) -> None:

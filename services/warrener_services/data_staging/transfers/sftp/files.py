@@ -82,7 +82,7 @@ class ResumableSftpFile:
                 raise UnavailableError("the connection was lost while the file was being closed") from error
 
     async def iter_chunks(self, at: int) -> AsyncIterator[bytes]:
-        """Yield the content from the offset `at` to the end, or to the size in the known attributes."""
+        """Yield the file's content from the offset `at`. If its size is known from its attributes, stop there."""
         end = None if self._attributes is None else self._attributes.size
         while (end is None or at < end) and (chunk := await self._run_with_reconnect(partial(_read_chunk, at, end))):
             at += len(chunk)
@@ -131,9 +131,9 @@ class ResumableSftpFile:
 
 
 async def _read_chunk(at: int, end: int | None, file: Any) -> bytes:
-    """Read one chunk by requesting all of its blocks in parallel.
+    """Read the chunk of a remote file that starts at the offset `at`, requesting its SFTP blocks in parallel.
 
-    Blocks past the end would be wasted requests, so the size is capped. A missing block does not go unnoticed.
+    Nothing past the offset `end` is requested, because those requests would be wasted.
     """
     size_bytes = CHUNK_BYTES if end is None else min(CHUNK_BYTES, end - at)
     parts = {start: part async for start, part in await file.read_parallel(size_bytes, at)}
@@ -292,9 +292,9 @@ class SftpUpload:
         return start if await get_remote_checksums(self._hosts, self._host, [self._path]) else 0
 
     async def _get_source_checksum(self) -> str | None:
-        """Return the source's checksum if it is available.
+        """Return the source file's SHA-256 digest if it is known or its SSH host can compute it, and otherwise `None`.
 
-        With it, the part already uploaded need not be read again.
+        With the digest, a resumed upload need not read the part that was already uploaded.
         """
         if self._source.sha256 is not None or self._source.remote_location is None:
             return self._source.sha256
@@ -302,7 +302,10 @@ class SftpUpload:
         return (await get_remote_checksums(self._hosts, host, [path])).get(path)
 
     async def _try_server_side_copy(self) -> tuple[int, str] | None:
-        """Copy the file within the host. Returns `None` if the source is elsewhere or the host cannot copy it."""
+        """Have the SFTP server copy the file itself, and return the file's size and checksum.
+
+        Return `None` if the source is on another host, or if the server cannot copy it.
+        """
         source = self._source
         if source.remote_location is None or source.remote_location[0] != self._host:
             return None
@@ -320,7 +323,10 @@ class SftpUpload:
         return size_bytes, checksum
 
     async def _try_direct_copy(self) -> tuple[int, str] | None:
-        """Copy a large file directly from its source host. Returns `None` if that is not allowed or fails."""
+        """Copy a large file between two SSH hosts, bypassing the worker, and return its size and checksum.
+
+        Return `None` if such a copy is not allowed or fails.
+        """
         source, size_bytes = self._source, self._source.size_bytes or 0
         if self._direct is None or source.remote_location is None or not is_resumable(source):
             return None

@@ -187,9 +187,9 @@ class SftpTransfer(DirectoryTransfer):
             await file.close()
 
     async def _verify_checksums(self, remote: SshLocation, checksums: Mapping[str, str], location: str) -> None:
-        """Verify remote files, if the host can compute checksums.
+        """Compare uploaded files with their expected checksums. Delete any that differ, and raise `TaskFailedError`.
 
-        Remove any that differ and raise `TaskFailedError`.
+        Nothing is checked if the host cannot compute checksums.
         """
         found = await get_remote_checksums(self._hosts, remote.ssh_host, list(checksums))
         mismatched = [path for path, checksum in found.items() if checksum != checksums[path]]
@@ -250,7 +250,10 @@ class SftpTransfer(DirectoryTransfer):
 
 
 def _build_partial_name(source: SourceFile, path: str) -> str:
-    """Return the temporary name of an upload. It is deterministic for large files, so that they can be resumed."""
+    """Return the temporary name under which a file is uploaded.
+
+    A large file always gets the same name, so that an interrupted upload can be found and resumed.
+    """
     identity = (source.name, path, source.size_bytes, source.mtime_s, source.sha256)
     seed = repr(identity) if is_resumable(source) else secrets.token_hex(8)
     return f".{hashlib.sha256(seed.encode()).hexdigest()[:16]}.part"
