@@ -186,7 +186,8 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
         "stream_events",
         "upload_chunk",
     }
-    assert set(names) - methods == without_client_method
+    with_method_per_scope = {"suspend", "end_suspension"}  # For example, `drain` and `pause_target`.
+    assert set(names) - methods == without_client_method | with_method_per_scope
     assert [path for path in described["paths"] if not path.startswith("/api/v1/")] == ["/health"]
     statuses = {"400", "401", "404", "408", "409", "413", "415", "422", "429", "503"}
     assert all(statuses <= set(operation["responses"]) for operation in operations)
