@@ -92,7 +92,7 @@ def _reject_nested_file(name: str, path: JsonPath, problems: list[Problem]) -> J
 
 
 def _inline_item_files(tasks: Any, directory: ConfinedDirectory, problems: list[Problem]) -> Iterator[tuple[str, Json]]:
-    """Yield each task whose items are in a file, with the items embedded."""
+    """Yield each task whose `for_each` names a file, with the file's lines embedded as its list of items."""
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
         for_each = task.get("for_each") if isinstance(task, dict) else None
         if not isinstance(for_each, dict) or "over" in for_each or "made_by" in for_each:
@@ -131,12 +131,15 @@ _FORBIDDEN_CHAR_PATTERN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\uf
 
 
 def get_mark_line(mark: Any) -> int:
-    """Return the 1-based line number of a parser mark."""
+    """Return the 1-based line number of a position (a mark) that the YAML parser reported."""
     return int(mark.line) + 1 if mark else 1
 
 
 def explain_unquoted_template(text: str, line: int) -> str | None:
-    """Return advice if the line contains the most common mistake: an unquoted `{{`, which starts a YAML mapping."""
+    """Return advice to add quotes if a YAML line has an unquoted `{{ … }}` template, and otherwise None.
+
+    This is the most common mistake. YAML reads an unquoted `{{` as the start of a mapping.
+    """
     source_line = next(islice(StringIO(text), line - 1, None), "")
     found = _UNQUOTED_TEMPLATE_PATTERN.search(source_line)
     if found is None:
@@ -320,7 +323,7 @@ class _UnsupportedYamlError(Exception):
 
 @dataclass(slots=True)
 class _OpenContainer:
-    """A mapping or list that is still being parsed. `key` is the mapping key whose value comes next."""
+    """A YAML mapping or list that is still being parsed. `key` is the mapping key whose value comes next."""
 
     value: dict[str, Json] | list[Json]
     path: JsonPath
@@ -478,7 +481,7 @@ class _YamlTreeBuilder:
 
 
 def _within_workflow(path: JsonPath) -> JsonPath:
-    """Return a path relative to the innermost workflow, so that the same rules apply to sub-workflows."""
+    """Remove the leading `workflows.NAME` parts from a field path, so that sub-workflows follow the same rules."""
     while path[:1] == ("workflows",):
         path = path[2:]
     return path
@@ -496,7 +499,10 @@ def _is_list_item(path: JsonPath) -> bool:
 
 
 def _is_parameter_or_item(path: JsonPath) -> bool:
-    """Return whether a number at this path may be meant as a string, with no declared type to settle that."""
+    """Return whether a path leads to a parameter value or an item of a parameter or `for_each` list.
+
+    A number such as `1.10` in these places may be meant as a string, and no declared type settles that.
+    """
     match _within_workflow(path):
         case ("params", _) | ("params", _, "default" | "choices", *_):
             return True

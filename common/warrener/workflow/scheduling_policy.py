@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 MAX_POLICY_BYTES = 1024 * 1024
 DEFAULT_CLASS = "default"
-"""The class of tasks that have no other class. It applies only if the policy defines it."""
+"""The task class of tasks that have no other class. It applies only if the policy defines it."""
 _RULE_ATTRIBUTES = ("workflow", "owner", "project")
 _BUILT_IN_CLASSES: Mapping[str, dict[str, Json]] = {
     "urgent": {"priority": 9, "start_timeout": "1m", "retry": 0},
@@ -67,7 +67,7 @@ def _validate_keys(entries: dict[str, Any]) -> dict[str, Any]:
 
 
 class ReserveSpec(SpecModel):
-    """The slots per site and task queue that are reserved for a class, as in `{job: 2, strict: true}`."""
+    """The worker slots that are reserved for a task class, per site and task queue, as in `{job: 2, strict: true}`."""
 
     slots: dict[str, int]
     strict: bool = Field(default=False, strict=True)
@@ -92,7 +92,7 @@ class ReserveSpec(SpecModel):
 
 
 class ClassAccessSpec(ShortFormModel):
-    """The owners and projects that may use a class. A plain list is short for `owners`."""
+    """The owners and projects that may use a task class. A plain list is short for `owners`."""
 
     short_form = ShortForm("owners", (list,), "a list of owners, or a mapping with owners: and projects:")
 
@@ -141,7 +141,7 @@ def _validate_rule_condition(text: str) -> str:
 
 
 class ClassRuleSpec(SpecModel):
-    """A rule that assigns a class and a priority to matching runs, unless they specify their own."""
+    """A rule that assigns a task class and a priority to matching runs, unless they specify their own."""
 
     when: Annotated[str, AfterValidator(_validate_rule_condition)]
     task_class: ClassName = Field(default="", alias="class")
@@ -149,7 +149,7 @@ class ClassRuleSpec(SpecModel):
 
 
 class FairShareSpec(SpecModel):
-    """The fair-share settings, which apply to each task queue."""
+    """How the workers of each task queue are shared among owners or projects, according to their weights."""
 
     by: Literal["owner", "project"] = "owner"
     weights: Annotated[
@@ -166,7 +166,10 @@ class QuotaSpec(SpecModel):
 
 
 def _parse_low_priority_share(value: Json) -> int:
-    """Convert a percentage to N, where every Nth dispatch goes to the lowest priority. 0 disables this."""
+    """Convert the percentage of task starts that is guaranteed to the lowest priority to "one in N", and return N.
+
+    For example, `5%` gives 20. `0%` gives 0, which disables the guarantee.
+    """
     found = re.fullmatch(r"([0-9]{1,2}(?:\.[0-9])?) ?%", value) if isinstance(value, str) else None
     if found is None or float(found[1]) > _MAX_LOW_PRIORITY_PERCENT:
         raise ValueError(f"expected a percentage from 0% to {_MAX_LOW_PRIORITY_PERCENT}%, got {describe_value(value)}")
@@ -199,9 +202,10 @@ class SchedulingPolicy(SpecModel):
     """How long smaller tasks may overtake a task that is waiting for a large part of a limit."""
 
     def get_max_priority(self, task_class: str) -> int:
-        """Return the highest priority that a class allows.
+        """Return the highest priority that the tasks of a task class may have.
 
-        A class that anyone may use cannot be used to bypass the maximum of the `default` class.
+        An unrestricted class without its own `max_priority` gets the maximum of the `default` class, or its own default
+        priority if that is higher. Users therefore cannot bypass the maximum by choosing another class.
         """
         fields = self.classes.get(task_class)
         if fields is not None and fields.max_priority is not None:
@@ -211,7 +215,10 @@ class SchedulingPolicy(SpecModel):
         return max(self.get_max_priority(DEFAULT_CLASS), fields.priority or 0)
 
     def count_usable_slots(self, task_queue: str, task_class: str, slots: int, sites: int) -> int:
-        """Return how many slots of a task queue a class can ever use, given the strict reserves of other classes."""
+        """Return how many of a task queue's worker slots a task class can ever use, which is at least 1.
+
+        The slots that are strictly reserved for other classes, and never lent out, are subtracted once per site.
+        """
         others = (reserve for name, reserve in self.reserves.get(task_queue, {}).items() if name != task_class)
         return max(
             1,
@@ -233,12 +240,12 @@ class SchedulingPolicy(SpecModel):
 
     @property
     def trusts_owners(self) -> bool:
-        """Whether any setting relies on the owner or project that a caller claims."""
+        """Whether the policy has shares, quotas or access lists, which trust a client's stated owner or project."""
         return bool(self.shares or self.quotas or any(task_class.allow for task_class in self.classes.values()))
 
     @cached_property
     def reserves(self) -> Mapping[str, Mapping[str, ReserveSpec]]:
-        """The reserves, by task queue and then by class."""
+        """The slot reservations, by task queue and then by task class."""
         found: dict[str, dict[str, ReserveSpec]] = {}
         for name, fields in self.classes.items():
             if fields.reserve is not None:
@@ -362,7 +369,7 @@ def _get_class_error(name: str, run: RunContext, scheduling_policy: SchedulingPo
 def _get_class_overrides(
     task: TaskPlan, run: RunContext, rule: ClassRuleSpec, scheduling_policy: SchedulingPolicy
 ) -> dict[str, Any]:
-    """Return the fields of a task plan that its class changes."""
+    """Return the scheduling key, priority and policy that a task has after its task class is applied."""
     chosen = run.task_class or task.policy.task_class
     if task.kind is TaskKind.WORKFLOW and not chosen and rule is _EMPTY_RULE:
         return {}  # The tasks of the child run get their own classes.
@@ -397,7 +404,7 @@ def _get_class_overrides(
 
 
 def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]:
-    """Return the class defaults for the policy fields that the task does not set.
+    """Return the queue order of a task class, and its start timeout and deadline if the task does not set them.
 
     A task that runs without a worker gets no defaults, because retries would multiply.
     """
@@ -415,7 +422,9 @@ def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]
 def _get_class_retry(
     task: TaskPlan, run: RunContext, rule: ClassRuleSpec, name: str, scheduling_policy: SchedulingPolicy
 ) -> dict[str, Any]:
-    """Return the policy fields through which a class sets retries. A `retry` in the workflow always takes precedence.
+    """Return the retry settings that a task gets from its task class, as updates to the task's policy.
+
+    A `retry` that is written in the workflow always takes precedence.
 
     Args:
         task: The task as its workflow defines it.

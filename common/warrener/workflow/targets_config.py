@@ -139,7 +139,7 @@ SingleLine = Annotated[str, AfterValidator(_validate_line)]
 
 
 class TargetSpec(SpecModel):
-    """The description of a target in the targets file."""
+    """The defaults, limits and accounts of one target, such as a cluster, as written in the targets file."""
 
     type: str | None = None
     """The name of the target's plug-in. It is needed only for `config`, because the workers' settings select it."""
@@ -415,13 +415,16 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
 
 
 def validate_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[Problem]:
-    """Yield the problems of a workflow's jobs that can be found without the parameters of a run."""
+    """Check a workflow's jobs against the targets file, and yield the problems that do not depend on parameters."""
     yield from _validate_own_jobs(definition, targets_config)
     yield from validate_sub_workflow_jobs(definition, targets_config)
 
 
 def validate_sub_workflow_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[Problem]:
-    """Yield the problems of the jobs in sub-workflows, which are not planned until they start."""
+    """Check the jobs of a workflow's sub-workflows against the targets file, and yield the problems.
+
+    They need this separate check, because a sub-workflow is not planned until it starts.
+    """
     # `children` already includes the nested sub-workflows, so do not recurse.
     for name, child in definition.children.items():
         for problem in _validate_own_jobs(child, targets_config):
@@ -459,7 +462,10 @@ def _requires_targets_config(task: TaskPlan) -> bool:
 
 @dataclass(slots=True)
 class _TargetApplier:
-    """Applies the targets file to one plan. Results are cached, because many tasks share their spec or policy."""
+    """Applies the defaults and limits in the targets file to the jobs of one run.
+
+    Results are cached, because many tasks share their spec or policy.
+    """
 
     config: TargetsConfig
     defer_errors: bool
@@ -582,7 +588,10 @@ def _get_constant_resources(resources: Json) -> dict[str, float]:
 
 
 def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> Iterator[Problem]:
-    """Yield a problem if a job's timeout, or its timeout or memory after growth, exceeds the target's limits."""
+    """Yield a problem if a job's timeout, or a value to which `retry.grow` raises it or its memory, is too high.
+
+    The limits are those of the job's target.
+    """
     path, grow, limits = ("tasks", task.name), task.policy.retry.grow, target.max
     max_time_s = target.max_time_s or math.inf
     if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
@@ -597,7 +606,7 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
 
 
 def _get_max_timeout_s(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> float:
-    """Return the longest timeout that an attempt can have on a target after all growth, or 0 if it has no timeout."""
+    """Return the longest timeout that a job can reach on a target as retries increase it, or 0 if it has no timeout."""
     policy = _apply_target_policy(policy, target, extra_s)
     first_s, grow = policy.timeout_s or 0.0, policy.retry.grow
     if grow is None or grow.timeout is None or grow.max.timeout is None:
@@ -606,12 +615,15 @@ def _get_max_timeout_s(policy: TaskPolicy, target: TargetSpec, extra_s: float) -
 
 
 def _get_last_step(steps: float | tuple[float, ...] | None) -> float:
-    """Return the last value in a list of growth steps. Return 0 for a factor, whose growth is capped at the limit."""
+    """Return the last value of a `retry.grow` setting that lists explicit values, and otherwise 0.
+
+    A setting that is a factor needs no check, because its result is capped at the target's limit.
+    """
     return steps[-1] if isinstance(steps, tuple) else 0
 
 
 def _apply_target_policy(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> TaskPolicy:
-    """Return a job's policy with the target's default timeout, and with growth capped at the target's limits."""
+    """Return a job's policy with the target's default timeout, and with `retry.grow` capped at the target's limits."""
     changed: dict[str, object] = {}
     if policy.timeout_s is None and target.defaults.time is not None:
         changed["timeout_s"] = target.defaults.time.total_seconds()

@@ -29,7 +29,7 @@ _MAX_REASONS = 6
 
 @dataclass(slots=True)
 class MatchBudget:
-    """Limits the work of matching tasks against workers for one round of warnings, to about 100 ms by default."""
+    """Limits the time spent on checking whether tasks have any suitable worker, to about 100 ms by default."""
 
     remaining: int = 500_000
 
@@ -78,7 +78,7 @@ def get_worker_attributes(worker: WorkerRow) -> dict[str, AttributeValue]:
 def build_candidate(
     policy: TaskPolicy, need: ResourceVector, location: SiteLocation | None, selectors: frozenset[str]
 ) -> PlacementCandidate:
-    """Return the placement constraints of a task that depend neither on time nor on other tasks."""
+    """Return what a task requires and prefers of a worker, except for rules that depend on time or on other tasks."""
     prefer = tuple([(parse_requirement(rule.condition), rule.weight) for rule in policy.prefer])
     present = [f"{rule.by} is defined" for rule in (policy.spread,) if rule is not None and rule.max]
     present += [f"{rule.by} is defined" for rule in (policy.together,) if rule is not None and rule.required]
@@ -88,14 +88,17 @@ def build_candidate(
 
 
 def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
-    """Return the placement constraints of a planned task. Resources that depend on task results are not known yet."""
+    """Return what a task in a run's plan requires and prefers of a worker.
+
+    Resource requests that depend on the results of other tasks are not known yet, and are left out.
+    """
     selectors = build_dedication_selectors(task.policy.task_class, run.owner, run.project)
     location = SiteLocation(task.scheduling_key.site) if task.scheduling_key.site else None
     return build_candidate(task.policy, get_required_resources(task.slots, task.spec), location, selectors)
 
 
 def build_dedication_selectors(task_class: str, owner: str, project: str) -> frozenset[str]:
-    """Return the selectors with which a worker can be dedicated to a task."""
+    """Return a task's `class=…`, `owner=…` and `project=…` labels. A dedicated worker accepts only matching tasks."""
     return frozenset((f"class={task_class}", f"owner={owner}", f"project={project}"))
 
 
@@ -105,7 +108,7 @@ def list_enclosing_workflows(row: TaskRow) -> tuple[str, ...]:
 
 
 def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
-    """Return the (type, name) pairs with which a task can be paused."""
+    """Return the (type, name) pairs, such as `("owner", "ada")`, by which an administrator can pause this task."""
     return [
         *(("workflow", name) for name in list_enclosing_workflows(row)),
         ("class", row.policy.task_class), ("kind", row.kind),
@@ -116,9 +119,9 @@ def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
 def count_mismatches(
     candidate: PlacementCandidate, workers: Sequence[PlacementNode]
 ) -> tuple[list[str], list[PlacementNode]]:
-    """Return the counts of the workers that could never run a task, and a list of the remaining workers.
+    """Count the workers that could never run a task, by reason, and list the workers that could.
 
-    Each unsuitable worker is counted under its first mismatch, as in `80 without …`.
+    The counts are phrases such as `80 without …`. Each unsuitable worker is counted only under its first reason.
     """
     results = [(explain_mismatch(candidate, worker), worker) for worker in workers]
     reasons = Counter(reason for reason, _ in results if reason)
@@ -140,7 +143,10 @@ def explain_no_match(candidate: PlacementCandidate, workers: Sequence[PlacementN
 
 
 def _describe_unmet_requirement(candidate: PlacementCandidate, workers: Sequence[PlacementNode]) -> str:
-    """For a requirement that no worker meets, name the attribute that they lack or list the values that they have."""
+    """Return a hint about the first requirement of a task that no worker meets, or an empty string.
+
+    The hint names the attribute that all workers lack, or lists the values that they have.
+    """
     known = {name for worker in workers for name in worker.attributes}
     for requirement in candidate.requires:
         if requirement.names and not any(requirement.matches(worker.attributes) for worker in workers):

@@ -20,7 +20,7 @@ MAX_SCHEDULERS = 100
 
 
 class DemandTracker:
-    """Tracks the latest message from every scheduler, and the latest list of workers."""
+    """Tracks each scheduler's latest report of waiting and running tasks, and the latest list of workers."""
 
     def __init__(self, started_s: float) -> None:
         self._demands: dict[str, tuple[float, SchedulerDemand]] = {}
@@ -77,7 +77,7 @@ class DemandTracker:
         )
 
     def get_member_load(self, members: PoolMembers) -> dict[str, int]:
-        """Return the number of attempts that each member holds."""
+        """Return the number of task attempts that are assigned to each of a pool's processes or containers, by name."""
         load: Counter[str] = Counter()
         for worker in self._workers:
             if (member := members.find_member(worker)) is not None:
@@ -96,7 +96,7 @@ def _count_usable_slots(worker: WorkerView) -> int:
 
 
 def _count_queued_at_site(demand: QueueDemand, site: str) -> int:
-    """Return the queued work, in slots, that is allowed to run at this site."""
+    """Return the number of worker slots needed by the queued tasks that are allowed to run at this site."""
     return max(0, demand.queued - demand.count_pinned_to_other_sites(site))
 
 

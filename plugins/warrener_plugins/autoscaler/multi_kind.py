@@ -38,7 +38,7 @@ log = structlog.get_logger("warrener.worker")
 
 
 class MultiKindWorker(SlotGroup):
-    """A budget of slots and the workers that share it.
+    """Shares a fixed number of slots among the workers for several task queues in one process, according to demand.
 
     Raises:
         InvalidSettingsError: If the bounds of the task queues cannot be met within the budget.
@@ -93,7 +93,7 @@ class MultiKindWorker(SlotGroup):
         await consume_forever(broker, [queue], handle, rng=self._rng)
 
     def record_demand(self, demand: SchedulerDemand) -> None:
-        """Record a scheduler's latest demand."""
+        """Record a scheduler's latest report of waiting and running tasks, and drop the reports that have expired."""
         now_s = self._now_s()
         self._demands[demand.scheduler] = now_s, demand
         self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
@@ -104,7 +104,10 @@ class MultiKindWorker(SlotGroup):
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     def rebalance(self) -> None:
-        """Recompute the division of slots if the cooldown has passed, and move the slots that are free."""
+        """Redistribute this process's slots among its task queues according to their backlogs.
+
+        This does nothing during the cooldown after the last change. A busy slot moves only when it becomes free.
+        """
         now_s = self._now_s()
         if now_s < self._next_s:
             return
@@ -139,7 +142,7 @@ class MultiKindWorker(SlotGroup):
         }
 
     def _transfer_free_slots(self) -> None:
-        """Move free surplus slots to the task queues that are below their target."""
+        """Move idle slots from the task queues that have more than their target number to those that have fewer."""
         spare = sum(member.slots.release_surplus() for member in self._members.values())
         for member in self._members.values():
             taken = max(0, min(member.slots.target_count - member.slots.count, spare))

@@ -76,7 +76,7 @@ class ScalingHistory:
 
 @dataclass(frozen=True, slots=True)
 class ScalingDecision:
-    """A scaling decision. `count` is the number of workers to have now, and `desired` is that without cooldowns."""
+    """How many workers a pool should have now (`count`), how many it would have without cooldowns, and why."""
 
     count: int
     desired: int
@@ -131,7 +131,7 @@ def record_scaling(history: ScalingHistory, running: int, count: int, now_s: flo
 
 
 def _compute_needed_slots(policy: ScalingPolicy, metrics: PoolMetrics, work: int) -> int:
-    """Return the number of slots needed to finish the work in time, which is never more than the work can use."""
+    """Return the number of worker slots needed to clear the backlog in time, but no more than its tasks can occupy."""
     # If the duration is unknown, assume that a task takes the whole target time.
     mean_s = metrics.mean_s or policy.clear_backlog_within_s
     return min(work, max(math.ceil(work * mean_s / policy.clear_backlog_within_s), min(work, 1)))

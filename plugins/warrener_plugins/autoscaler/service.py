@@ -44,7 +44,7 @@ log = structlog.get_logger(__name__)
 
 
 class PoolLeaderLock:
-    """The leader lock for one pool. `instance_name` must be unique to each process."""
+    """A lock that lets only one autoscaler process scale a worker pool. `instance_name` must be unique per process."""
 
     def __init__(
         self, lock_name: str, instance_name: str, broker: Broker, now_s: Callable[[], float], rng: Random
@@ -176,7 +176,10 @@ class AutoscalerService:
             await asyncio.sleep(_REPORT_INTERVAL_S)
 
     async def _send_report(self, controller: _PoolController) -> None:
-        """Publish the pool's status, which also reaches the leader lock's queue, and send any pending alert."""
+        """Publish the pool's status, and send any pending alert to the administrators.
+
+        The status message also comes back to this process, which confirms that it is still the pool's leader.
+        """
         if not controller.leader_lock.subscribed.is_set():
             return
         report = controller.build_report(self._instance_name)
@@ -254,7 +257,10 @@ class _PoolController:
         self._failures = 0
 
     async def reconcile(self, now_s: float) -> None:
-        """List the members, make a scaling decision, and apply it if this process is the leader. Back off on errors."""
+        """Decide how many workers the pool should have, and start or stop workers if this autoscaler is the leader.
+
+        After an error, calls have no effect until a backoff delay has passed.
+        """
         if now_s < self._backoff_until_s:
             return
         try:

@@ -39,7 +39,7 @@ class SlotBounds:
 
 @dataclass(frozen=True, slots=True)
 class SlotDemand:
-    """The demand for one task queue. `wanted` is the number of slots that in-flight and ready tasks need."""
+    """The slots that a task queue needs and has, across all workers. `wanted` covers running and ready tasks."""
 
     wanted: int = 0
     slots: int = 0
@@ -112,7 +112,10 @@ def rebalance_slots(
 
 
 def _plan_fleet_shifts(division: _SlotDivision) -> list[tuple[str, str]]:
-    """Return the shifts, as (donor, recipient), that a single worker with all of the fleet's slots would make."""
+    """Return the slot moves that would balance the task queues across all workers, as (from, to) pairs of queues.
+
+    Each pair moves one slot.
+    """
     fleet = dict(division.fleet)
     steps: list[tuple[str, str]] = []
     while len(steps) < _MAX_STEPS and (step := _choose_shift(division, fleet)) is not None:
@@ -188,7 +191,7 @@ class _SlotDivision:
         return self.assigned[task_queue] / self.fleet[task_queue] if self.fleet[task_queue] else 0.0
 
     def get_fleet_minimum(self, task_queue: str) -> int:
-        """Estimate a task queue's minimum across the fleet, assuming that the other workers are like this one."""
+        """Estimate the minimum total slots of a task queue on all workers, assuming that they are configured alike."""
         return math.ceil(self._get_minimum(task_queue) * self._estimate_worker_count(task_queue))
 
     def get_fleet_maximum(self, task_queue: str) -> int:

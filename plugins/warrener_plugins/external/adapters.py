@@ -41,7 +41,7 @@ class JobStateMapping(BaseModel):
     absent: tuple[str, ...] = ("absent",)
 
     def to_sensor_result(self, state: str, output: Json, error: str) -> SensorResult:
-        """Convert a state that the external system reported to a sensor result."""
+        """Convert a state name that the external system reported to "succeeded", "failed", "absent" or "running"."""
         if state.lower() in map(str.lower, self.succeeded):
             return SensorResult(state="succeeded", output=output)
         if state.lower() in map(str.lower, self.failed):
@@ -56,7 +56,10 @@ _ID_PLACEHOLDER = "{id}"
 
 
 class HttpOptions(JobStateMapping):
-    """The URLs of a service, and the fields of its responses. A dot in a field name selects a nested field."""
+    """The options of the `http` adapter: a service's URLs, and the names of the fields in its JSON responses.
+
+    A dot in a field name selects a nested field.
+    """
 
     launch: str = Field(min_length=1)
     poll: str = ""
@@ -170,7 +173,7 @@ _MAX_SCRIPT_OUTPUT_BYTES, _MAX_STDERR_EXCERPT = 2 * MAX_OUTPUT_BYTES, 500
 
 
 class CommandOptions(JobStateMapping):
-    """The adapter's scripts, which run like the `shell` of a job, and their environment variables."""
+    """The options of the `command` adapter: shell scripts that launch, poll and cancel jobs, and their environment."""
 
     launch: str = Field(min_length=1)
     poll: str = Field(min_length=1)

@@ -21,7 +21,7 @@ _REPLY_TIMEOUT_S: Final = CHECK_TIMEOUT_S + 5
 
 
 class TargetProbe:
-    """Queries a remote host through an RPC channel to `diagnostics`, or the local host if there is no channel.
+    """Runs diagnostic queries on the host that runs a target's jobs: remotely over `channel`, or locally without one.
 
     Every query can raise `UnavailableError` or `OSError`.
     """

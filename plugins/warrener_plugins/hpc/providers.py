@@ -50,7 +50,7 @@ class _HpcProvider(TargetProvider):
 
     @abstractmethod
     async def _get_probe(self) -> TargetProbe:
-        """Return the probe for the job host."""
+        """Return the object that runs diagnostic queries on the host that runs the jobs."""
 
     async def check(self) -> Sequence[Finding]:
         probe, url = await self._get_probe(), self.settings.target_url
@@ -157,7 +157,7 @@ class SshProvider(_HpcProvider):
         return SshCrossSiteStager(settings, worker)
 
     def build_connector(self, **helper_options: Any) -> ChannelFactory:
-        """Return a function that starts a helper on the job host and opens a channel to it."""
+        """Return a function that starts a Warrener helper process on the SSH host and opens an RPC channel to it."""
         return build_url_connector(self._pool, self.settings.target_url, self.settings.target_python, **helper_options)
 
     async def _get_probe(self) -> TargetProbe:
@@ -185,7 +185,7 @@ class SshProvider(_HpcProvider):
 
 
 def _evaluate_active_worker(name: str, record: ActiveWorkerRecord) -> Finding:
-    """Report which worker is currently the active one for the target's jobs."""
+    """Return a health check finding that says whether a worker is currently monitoring the target's jobs, and where."""
     subject = "active worker"
     if not record.token:
         return skipped(subject, f"no worker {name} has used this target yet")

@@ -136,7 +136,7 @@ class ImportResult:
 
 
 def format_counts(counts: Mapping[str, int]) -> str:
-    """Format numbers of things, which are given by their regular English plurals."""
+    """Format counts such as `{"nodes": 3, "retries": 1}` as `3 nodes, 1 retry`. The keys are regular plurals."""
     return ", ".join(
         f"1 {re.sub('ies$', 'y', plural).removesuffix('s')}" if number == 1 else f"{number} {plural}"
         for plural, number in counts.items()
@@ -168,14 +168,14 @@ class ImportRequest:
     real: bool = False
 
     def open_directory(self) -> ConfinedDirectory:
-        """Return a reader that cannot leave `directory`, or by default the directory of the file.
+        """Return a file reader that is confined to `directory`, which defaults to the directory of the imported file.
 
         Imported files are untrusted, so an importer must read the files that they refer to in this way.
         """
         return ConfinedDirectory(self._root, display_path=str(self._root))
 
     def get_relative_path(self, path: str | Path) -> str:
-        """Convert a path from the command line to a path in `open_directory`."""
+        """Convert a path from the command line to a path relative to the root directory of the import."""
         return os.path.relpath(path, self._root)
 
     @property

@@ -40,7 +40,10 @@ _MAX_SEARCH_STEPS = 5_000
 
 
 class MinCostStrategy(PlacementStrategy):
-    """Improves a placement with `improve_placement`, unless the problem is too large to solve within a tick."""
+    """Finds a cheaper assignment of tasks to workers than the greedy one, by solving a minimum-cost flow problem.
+
+    The greedy assignment is kept if the problem is too large to solve within one scheduler tick.
+    """
 
     def improve(self, groups: Sequence[TaskGroup], cost_table: PlacementCostTable, greedy: Placement) -> Placement:
         needs = {group.candidate.need for group in groups}
@@ -57,7 +60,10 @@ def has_solver() -> bool:
 
 
 def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTable, incumbent: Placement) -> Placement:
-    """Return a placement that is cheaper than `incumbent`, or `incumbent` itself. The result is deterministic."""
+    """Return an assignment of tasks to workers that costs less than `incumbent`, or else `incumbent` itself.
+
+    The result is deterministic.
+    """
     if not has_solver():
         return incumbent
     capacity = FreeCapacity(cost_table)
@@ -89,7 +95,7 @@ def _place_by_flows(groups: Sequence[TaskGroup], capacity: FreeCapacity) -> Plac
 
 
 class _FlowNetwork:
-    """The flow network for the groups with one slot count.
+    """The minimum-cost flow problem that assigns tasks to worker nodes, for the tasks that need the same slot count.
 
     Its vertices are numbered in this order: the nodes, the sink, the groups, and one hub for each cohort.
     """
@@ -160,7 +166,10 @@ class _FlowNetwork:
 
 
 class _BranchAndBound:
-    """A branch-and-bound search over a handful of tasks. `min_costs_ms` is the lowest cost of a task in each group."""
+    """Searches for the cheapest assignment of a handful of tasks to workers, by branch and bound.
+
+    `min_costs_ms` is the lowest possible cost of a task in each task group.
+    """
 
     def __init__(
         self,
@@ -176,7 +185,10 @@ class _BranchAndBound:
         self._explore(tasks, [], sum(min_costs_ms[k] for k in tasks))
 
     def _list_cheapest_nodes(self, candidate: PlacementCandidate) -> list[tuple[int, int]]:
-        """Return (cost, node) for the cheapest nodes, enough of them that the other tasks cannot fill them all."""
+        """Return (cost, node) for the cheapest worker nodes that have room for a task.
+
+        There is one for each task that the search can handle, so the other tasks cannot fill them all.
+        """
         cost_table = self._capacity.cost_table
         costs = {
             n: cost + cost_table.nodes[n].delay_ms

@@ -93,7 +93,7 @@ _BATCH_SIZE = 50
 
 
 class Activity(NamedTuple):
-    """A run or an attempt. `error` is empty unless it failed or was cancelled.
+    """The provenance record of one run or one task attempt. `error` is empty unless it failed or was cancelled.
 
     A task that did not need a worker, such as a switch or a cache hit, is recorded as attempt 0.
     """
@@ -221,7 +221,10 @@ class RunProvenance:
         return _truncate(self._redactor.redact_text(": ".join(str(part) for part in parts if part)))
 
     def _read_versions(self) -> None:
-        """Load the data set versions that were produced and consumed. Reads are recorded only for the root run."""
+        """Load the data set versions that the run produced and consumed.
+
+        The consumed versions are those of the top-level run, because they are not recorded per child run.
+        """
         rows, root, runs = self._tx.events, self.run, {item.id for item, _ in self._runs}
         while root.parent and (parent := self._tx.runs.load([root.parent]).get(root.parent)):
             root = parent

@@ -64,7 +64,10 @@ class _CrateBuilder:
         return {"@id": key}
 
     def add_actions(self) -> list[Json]:
-        """Add the run and every entity that it refers to, and return references to its actions."""
+        """Add the run, its steps, attempts, parameters and data to the RO-Crate.
+
+        Return references to the entities that describe the run, its scheduling and its attempts.
+        """
         facts, add = self._facts, self.add
         source = {"url": _WORKFLOW_FILE, "version": facts.run.digest}
         tools = {
@@ -150,7 +153,10 @@ class _CrateBuilder:
         )
 
     def _add_version(self, row: DatasetVersionRow) -> Json:
-        """Add a data set version. It is not a data entity, because Warrener has only its metadata and not its files."""
+        """Add a data set version to the RO-Crate, and return a reference to it.
+
+        It is described as a `CreativeWork` and not as a file, because Warrener has only its metadata.
+        """
         return self.add(
             f"#version/{row.offset}",
             "CreativeWork",

@@ -47,7 +47,7 @@ _INVALID_URL_MESSAGE = (
 
 
 class SubmissionTable(AsyncCloseable):
-    """The table of submissions that are waiting for the relay.
+    """The outbox table in an application's database, whose rows are runs that still have to be sent to the gateway.
 
     Its methods raise `InvalidRequestError` if the database is misconfigured, and `UnavailableError` while it is
     unavailable.
@@ -128,7 +128,7 @@ _MAX_ERROR_LENGTH = 2_000
 
 
 class RelayResult(NamedTuple):
-    """The outcome for one row: the IDs of its runs by key, or the error for which it was marked as failed."""
+    """The result of sending one outbox row to the gateway: its run IDs by key, or the error that rejected it."""
 
     row_id: int
     runs: dict[str, str]
@@ -136,7 +136,7 @@ class RelayResult(NamedTuple):
 
 
 async def deliver_pending(table: SubmissionTable, client: AsyncClient, key: SubmitKey) -> AsyncIterator[RelayResult]:
-    """Deliver each pending row once, and yield the outcomes.
+    """Submit each pending row of the outbox table to the gateway, and yield the result for each row.
 
     An owner who has reached a quota does not delay other owners, provided that the client does not wait and retry.
 
@@ -172,7 +172,7 @@ def _parse_submission(body: str, signature: str, key: SubmitKey) -> SubmitMessag
 async def _submit(
     client: AsyncClient, message: SubmitMessage, overloaded: dict[str, OverloadedError]
 ) -> dict[str, str]:
-    """Submit a message and return its run IDs by key, or an empty dictionary if its owner has to wait."""
+    """Submit the runs of an outbox row and return their IDs by key, or nothing if their owner has to retry later."""
     if message.owner in overloaded:
         return {}
     requests = [{**dict(run), "project": run.project or message.project} for run in message.runs]

@@ -125,7 +125,7 @@ class SingleUseKeyCopier(DirectCopier):
         return *map(connection.get_extra_info, ("username", "host", "port")), host_key
 
     async def _log_in(self, destination_session: ScriptSession, source: SshLocation, to: SshHost) -> None:
-        """Authorize the destination's key on the source host, only for the duration of the login."""
+        """Let the destination host log in to the source host, with a key that is authorized only during that login."""
         key = (await destination_session.expect_reply("ssh-ed25519 [A-Za-z0-9+/]{68}"))[0]
         addresses = (await destination_session.expect_reply(".*"))[0].split()
         reached = (await self.hosts.get_connection(to)).get_extra_info("peername") or ("",)
@@ -158,7 +158,10 @@ def _build_command_option(path: str, marker: str) -> str:
 
 
 async def _fetch_chunks(destination_session: ScriptSession, size_bytes: int) -> str:
-    """Request the file in chunks, so that the copy stops if the worker dies, and return the copy's checksum."""
+    """Tell the destination host to fetch the file chunk by chunk, and return the SHA-256 checksum of its copy.
+
+    The worker requests each chunk, so that the copy stops if the worker dies.
+    """
     for at in range(0, size_bytes, _CHUNK_BYTES):
         await destination_session.send_values(min(_CHUNK_BYTES, size_bytes - at))
         await destination_session.expect_reply("written")

@@ -40,7 +40,10 @@ _SCRIPT_PRELUDE: Final = r"""
 
 
 class ScriptSession:
-    """The client side of a running script. All methods raise `UnavailableError` with a user-facing message."""
+    """Exchanges messages with a shell script that is running on an SSH host.
+
+    All methods raise `UnavailableError` with a user-facing message.
+    """
 
     def __init__(self, process: asyncssh.SSHClientProcess[bytes], host: SshHost) -> None:
         self._process, self._name = process, host[0]

@@ -137,7 +137,10 @@ async def _iter_chunks(session: ScriptSession, size_bytes: int, _start: int) -> 
 
 
 async def _upload_chunks(source: SourceFile, session: ScriptSession) -> tuple[int, str]:
-    """Send each chunk preceded by its size, and then a zero. Returns the total size and the digest."""
+    """Send a file to the upload script on an SSH host, and return the file's size and SHA-256 digest.
+
+    Each chunk is preceded by its size, and a size of zero marks the end.
+    """
     size_bytes, digest = 0, hashlib.sha256()
     async for chunk in source.read(0):
         if chunk:

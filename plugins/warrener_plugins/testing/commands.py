@@ -48,7 +48,7 @@ class CommandSuite:
         assert (result.exit_code, "No such option" in result.stderr) == (2, True)
 
     def test_module_imports_no_heavy_library(self, name: str) -> None:
-        """A help screen imports the modules of all commands that it lists."""
+        """Check that the command's module imports no slow library, because help screens import all listed commands."""
         (module,) = (
             entry_point.module
             for entry_point in plugins.list_entry_points()

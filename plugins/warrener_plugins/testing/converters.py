@@ -26,7 +26,10 @@ class ConverterSuite:
         return CONVERTERS.load_instance(name)
 
     def test_task_is_repeatable_and_reads_given_output(self, converter: FormatConverter) -> None:
-        """A client, a gateway and a scheduler may each build the task, and must agree on the workflow's digest."""
+        """Check that the converter always builds the same task, and that the task reads the output that it is given.
+
+        A client, a gateway and a scheduler may each build the task, and must agree on the workflow's digest.
+        """
         task = converter.task(_OUTPUT)
         assert task == converter.task(_OUTPUT)
         assert _OUTPUT in json.dumps(dict(task))

@@ -23,7 +23,7 @@ from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
 
 @dataclass(frozen=True)
 class BuilderCase:
-    """What the suite asks a builder to build.
+    """The sample environment and the settings with which the test suite exercises an environment builder.
 
     Attributes:
         request: A request that can be built.

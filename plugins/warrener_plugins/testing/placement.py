@@ -27,7 +27,10 @@ from warrener.workflow.templates.requirements import parse_requirement
 
 
 def generate_problem(seed: int, *, is_mixed: bool, size: int = 1) -> tuple[list[TaskGroup], list[PlacementNode]]:
-    """Return `3 * size` random task groups and up to `4 * size` nodes. With `is_mixed`, the tasks' needs differ."""
+    """Return a random placement problem: `3 * size` task groups and up to `4 * size` worker nodes.
+
+    With `is_mixed`, the groups need different amounts of resources.
+    """
     rng = Random(seed)  # noqa: S311 - test data
     requirements = [parse_requirement(text) for text in ("ssd", "cpus >= 8", "not ssd")]
     nodes = [

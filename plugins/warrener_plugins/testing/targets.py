@@ -69,7 +69,7 @@ JobFactory = Callable[..., Job]
 
 @dataclass(frozen=True)
 class TargetTestbed:
-    """The target under test.
+    """The functions with which the test suite creates the target under test and simulates its outages.
 
     Attributes:
         make_target: Creates the target, as each new worker process does. All the targets of one test must see the same
@@ -88,7 +88,7 @@ def shell(script: str) -> tuple[str, str, str]:
 
 
 def get_deadline_s(seconds: float) -> float:
-    """Return the time on the clock of leases that is this many seconds from now."""
+    """Return the time that is this many seconds from now, on the clock that job leases use (`CLOCK_BOOTTIME`)."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) + seconds
 
 
@@ -163,13 +163,16 @@ def _list_exit_codes(ended: JobFinished) -> list[tuple[str, int]]:
 
 
 async def _has_daemon_exited(target: Target, job: JobFactory) -> bool:
-    """Return whether the process from `_START_DAEMON` has exited, by running a job that tries to take its lock."""
+    """Return whether the background process that the test script `_START_DAEMON` started has exited.
+
+    This runs a second job, which tries to take the lock that the process holds.
+    """
     started = await start_job(target, job("flock", "--nonblock", "lock", "true"), ref=_NEXT_REF)
     return (await _wait_for_result(target, started)).exit_code == 0
 
 
 async def _count_runs(target: Target, job: JobFactory) -> int:
-    """Return how often a job appended its line to `count`. A second job in the same directory reads the file."""
+    """Return how many times a test job has run, by counting the lines that it appended to the file `count`."""
     started = await start_job(target, job("cat", "count"), ref=_NEXT_REF)
     await _wait_for_result(target, started)
     return (await read_output(target, started))["stdout"].count("ran\n")

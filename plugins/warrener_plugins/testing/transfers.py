@@ -90,7 +90,7 @@ class TransferSuite:
 
     @pytest.fixture
     def run_files(self, site: SiteLayout, run_dir: Path) -> RunDirectory:
-        """Provide the transfer for the run directory."""
+        """Provide the object that reads and writes files in the run directory."""
         return RunDirectory(site, run_dir)
 
     @pytest_asyncio.fixture

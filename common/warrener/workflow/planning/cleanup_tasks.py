@@ -28,7 +28,7 @@ _MAX_SEARCH_STEPS = 2_000_000
 def add_cleanup_edges(
     tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[Problem]
 ) -> tuple[Sequence[TaskSpec], Sequence[TaskEdges]]:
-    """Return the tasks and their edges, including the edges of cleanup tasks."""
+    """Add the implicit dependencies of cleanup tasks to the task graph, and return the updated tasks and edges."""
     if not any(task.cleanup_of for task in tasks):
         return tasks, edges
     numbers = {task.name: n for n, task in enumerate(tasks)}
@@ -65,7 +65,9 @@ def add_cleanup_edges(
 def _find_preceding_cleanups(
     edges: Sequence[TaskEdges], successors: Mapping[int, Sequence[int]], cleanups: Mapping[int, int]
 ) -> Mapping[int, list[int]] | None:
-    """For each task with a cleanup, return the cleanups of its nearest downstream tasks.
+    """For each task that has a cleanup task, return the other cleanup tasks that must run before that one.
+
+    These are the cleanup tasks of its nearest downstream tasks.
 
     Return None if the search exceeds `_MAX_SEARCH_STEPS`.
     """
@@ -95,7 +97,9 @@ def _find_preceding_cleanups(
 
 
 def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[str]) -> Iterator[Problem]:
-    """Yield a problem for each cleanup that would be incorrect after a cache hit.
+    """Yield a problem for each task that uses `cache` although it is a cleanup task or has one.
+
+    A cache hit would skip the cleanup, or would reuse something that has already been cleaned up.
 
     Args:
         tasks: The tasks of a workflow.
@@ -160,7 +164,9 @@ def _build_successors(edges: Sequence[TaskEdges], excluded: set[int]) -> Mapping
 
 
 def _mark_has_cleanup(tasks: list[TaskSpec], cleaned: set[int]) -> None:
-    """Flag the tasks that a cleanup waits for, so that it is notified of their end even if they are cancelled.
+    """Set `has_cleanup` in the policy of each task that a cleanup task waits for.
+
+    The flag ensures that the cleanup task is notified when such a task ends, even if it is cancelled.
 
     Tasks that shared a spec object before still share one afterwards.
     """

@@ -71,7 +71,10 @@ class _ConverterInserter:
             self._formats[name] = _TaskFormats(external_spec["name"], *formats)
 
     def _rewrite_task(self, name: str, task: Json) -> None:
-        """Add a task after its converters, and redirect its dependencies and output references to those converters."""
+        """Copy a task to the result, preceded by any format converter tasks that it needs.
+
+        The task's dependencies and output references are redirected to those converters.
+        """
 
         def replace_output(found: re.Match[str]) -> str:
             source = self._resolve_source(writer := found[1] or found[2], name)
@@ -89,7 +92,10 @@ class _ConverterInserter:
         return self._resolve_source(need, reader) if isinstance(need, str) else need
 
     def _resolve_source(self, writer: str, reader: str) -> str:
-        """Return the task that supplies the output of `writer` to `reader`, inserting a converter if necessary.
+        """Return the name of the task from which the task `reader` should read the output of the task `writer`.
+
+        This is `writer` itself if their data formats are compatible. Otherwise it is a converter task, which is
+        inserted if it does not exist yet.
 
         Raises:
             TaskFailedError: If the formats are incompatible and no converter can be inserted.
@@ -136,7 +142,10 @@ class _ConverterInserter:
 
 
 def _build_dependency(writer: str, task: Mapping[str, Json]) -> Json:
-    """Return a converter's dependency on `writer`. The items of a map are converted individually."""
+    """Return the `needs` entry with which a converter task depends on the task `writer`, whose output it converts.
+
+    If `writer` runs once per item, the converter does so too.
+    """
     needs = task["needs"] if isinstance(task.get("needs"), list) else ()
     is_map = task.get("for_each") is not None or any(isinstance(need, dict) and need.get("each") for need in needs)
     return {"task": writer, "each": True} if is_map else writer

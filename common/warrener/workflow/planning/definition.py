@@ -96,7 +96,10 @@ _CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
 
 @contextmanager
 def _wrap_template_errors() -> Iterator[None]:
-    """Report an exceeded CPU limit, which can interrupt parsing and planning anywhere, as an invalid workflow."""
+    """Convert a `TemplateError` to `InvalidWorkflowError`.
+
+    An exceeded CPU limit is raised as a `TemplateError`, and can interrupt parsing and planning anywhere.
+    """
     try:
         yield
     except TemplateError as problem:
@@ -122,7 +125,10 @@ class WorkflowDefinition:
     total_task_count: int
     """The number of tasks including those of sub-workflows, as far as the definition determines it."""
     limits: frozenset[LimitUse]
-    """The limits that its tasks and sub-workflows use. A templated limit name is represented by its limit family."""
+    """The named concurrency limits that its tasks and sub-workflows use.
+
+    A name with a template is given as its fixed prefix followed by `*`, such as `writer:*`.
+    """
     classes: frozenset[str]
     """The task classes that its tasks and sub-workflows use."""
     concurrency: fields.ConcurrencySpec | None
@@ -250,7 +256,7 @@ class WorkflowDefinition:
         )
 
     def find_static_problems(self) -> list[Problem]:
-        """Return the problems that `plan` would find in conditions and item lists for any parameter values."""
+        """Return the errors in `when` conditions and `for_each` lists that do not depend on a run's parameters."""
         eval_budget = EvaluationBudget()
         problems = validate_constant_conditions(self._tasks, eval_budget)
         for name, child in self.children.items():
@@ -386,7 +392,10 @@ def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowD
 
 
 def _get_case_order(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the ordered cases of each switch that selects the first true condition."""
+    """Return the conditions of each switch task without `on`, in order, by task name.
+
+    The order matters for these switches, because they select the first condition that is true.
+    """
     switches = {name: task["switch"] for name, task in tasks.items() if "switch" in task}
     return {name: list(switch["cases"]) for name, switch in switches.items() if "on" not in switch}
 
@@ -420,7 +429,10 @@ def _parse_sub_workflows(
 
 
 def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> int:
-    """Return the number of tasks including sub-workflows. A list that is resolved later counts as one item."""
+    """Return the number of tasks, including the tasks of sub-workflows.
+
+    A sub-workflow counts once per `for_each` item, or just once if the items are not known yet.
+    """
     total = len(tasks)
     for task in tasks:
         if task.plan.kind is TaskKind.WORKFLOW:
@@ -496,7 +508,10 @@ def _parse_tasks(
 
 
 def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[Problem]) -> list[T]:
-    """Call `build` for each task number. Tasks that share a spec also share the result, unless it had problems."""
+    """Return `build(n)` for the number `n` of each task.
+
+    Tasks that have the same spec object reuse the first result, unless building it added problems.
+    """
     cache: dict[int, T] = {}
     found: list[T] = []
     for n, task in enumerate(tasks):

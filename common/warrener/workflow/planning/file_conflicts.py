@@ -130,7 +130,7 @@ def _iter_staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
 
 
 def _find_embedded_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
-    """Yield a problem for each entry of `files` that another task could overwrite while its own task is running."""
+    """Yield a problem for each inline file of a job (`files`) that another task could overwrite while the job runs."""
     tasks, ordering, pairs = graph.tasks, None, 0
     for path, embedded, outputs in _find_contested_paths(tasks):
         ordering = ordering or _TaskOrdering(
@@ -152,7 +152,7 @@ def _find_embedded_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
 
 
 def _find_contested_paths(tasks: Sequence[TaskSpec]) -> Iterator[tuple[str, list[list[int]], list[int]]]:
-    """Yield each path in `files` that may receive different contents.
+    """Yield each path of an inline job file (`files`) to which different jobs may write different contents.
 
     Each result holds the path, the tasks that embed it (grouped by content), and the tasks that declare it as an
     output.
@@ -182,7 +182,9 @@ def _get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
 
 
 def _iter_overlapping_pairs(files: Sequence[_FileUse]) -> Iterator[tuple[_FileUse, _FileUse]]:
-    """Yield each output paired with each file of another task that equals it, is inside it or contains it.
+    """Yield the pairs of an output file and another task's input or output whose paths overlap.
+
+    Two paths overlap if they are equal, or if one is a directory that contains the other.
 
     Thousands of tasks may read the same file, so inputs are compared only with outputs.
     """
@@ -212,7 +214,7 @@ class _TaskGraph(NamedTuple):
     groups: Mapping[str, int]
 
     def may_overlap(self, n: int, m: int, ordering: _TaskOrdering) -> bool:
-        """Return whether nothing is known to keep two tasks from running at the same time."""
+        """Return whether the tasks with the numbers `n` and `m` might run at the same time."""
         first, other = self.tasks[n], self.tasks[m]
         return not (
             first.policy.is_finally != other.policy.is_finally
@@ -222,7 +224,7 @@ class _TaskGraph(NamedTuple):
         )
 
     def has_concurrent_items(self, task: TaskSpec) -> bool:
-        """Return whether a task is a map whose items may run at the same time."""
+        """Return whether a task has `for_each`, and several of its items may run at the same time."""
         if task.for_each is None or self._are_serialized(task, task):
             return False
         over = task.for_each.over
@@ -246,7 +248,10 @@ class _TaskOrdering:
         return self._steps > _MAX_SEARCH_STEPS
 
     def has_ordering(self, first: int, other: int) -> bool:
-        """Return whether one of the tasks depends on the other, even indirectly, or the search budget is exhausted."""
+        """Return whether one of two tasks depends on the other, directly or indirectly.
+
+        The result is also true once the graph search has exceeded its maximum number of steps.
+        """
         return first in self._get_ancestors(other) or other in self._get_ancestors(first) or self.is_exhausted
 
     def _get_ancestors(self, n: int) -> set[int]:

@@ -38,13 +38,16 @@ TaskEdges = Mapping[int, str | None]
 
 _Outcomes = frozenset[str]
 Reachability = Mapping[int, _Outcomes]
-"""The branches on which a task can run, as the permitted outcomes of upstream tasks by task number.
+"""The conditions under which a task can run: the outcomes that upstream tasks must have, by task number.
 
 A task that is not listed may have any outcome.
 """
 
 _MAX_REACHABILITY_COST = 2_000_000
-"""Reachability is not analyzed if branch points times edges exceeds this. A join that never runs is harmless."""
+"""The limit on the number of branching tasks times the number of edges, above which branches are not analyzed.
+
+Skipping the analysis is harmless: it only leaves tasks undetected that would always be skipped.
+"""
 
 
 def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) -> Iterator[Problem]:
@@ -69,7 +72,9 @@ def _list_cases(switch: TaskSpec) -> list[str]:
 def compute_reachability(
     tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[Problem]
 ) -> Sequence[Reachability] | None:
-    """Return the branches on which each task can run, or None if the graph is too large to analyze.
+    """For each task, return the outcomes that its upstream tasks must have for it to run.
+
+    The result is None if the graph is too large to analyze.
 
     A problem is added for each task that would always be skipped because its dependencies are mutually exclusive.
     `edges` must not contain a cycle.
@@ -111,14 +116,14 @@ def compute_reachability(
 
 
 def are_mutually_exclusive(first: Reachability, second: Reachability) -> bool:
-    """Return whether at most one of two tasks can run."""
+    """Return whether two tasks require contradictory outcomes of an upstream task, so that at most one can run."""
     return any(first[n].isdisjoint(second[n]) for n in first.keys() & second.keys())
 
 
 def _get_edge_reachability(
     upstream: TaskSpec, n: int, condition: str | None, upstream_reachability: Reachability, forks: set[int]
 ) -> Reachability:
-    """Return the branches on which an edge is satisfied."""
+    """Return the outcomes that upstream tasks must have for one dependency to be satisfied."""
     outcomes = {n: _get_outcomes(upstream, condition)} if n in forks else {}
     return outcomes if condition == "skipped" else {**upstream_reachability, **outcomes}
 
@@ -371,7 +376,11 @@ def build_edges(
 
 
 def make_generator_edge_neutral(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
-    """Return a task's edges, adjusted so that the task that generated it cannot satisfy the join on its own."""
+    """Return a task's edges, with the dependency on the task that generated it changed to "has finished".
+
+    This applies only to a generated task with `join: any` or `join: none_failed` and other dependencies. Otherwise the
+    success of the generating task alone would satisfy the join.
+    """
     generator = numbers.get(task.generated_by or "")
     if (
         generator is None

@@ -36,7 +36,7 @@ _EXCLUDE_COMPARISON_COST = 10
 MAX_ITEMS_CHARS = 64 * 1024 * 1024
 """The maximum total length of the items of one map."""
 ITEM_SOURCE_FIELDS = frozenset({"over", "matrix", "include", "exclude", "literal", "templated", "batch", "max_items"})
-"""The `for_each` fields that are no longer needed once the items have been resolved."""
+"""The `for_each` fields that define the list of items. They are dropped once that list has been computed."""
 
 ItemChunk = tuple[int, str]
 """The index of a chunk's first item, and the chunk's items as a JSON list."""
@@ -68,7 +68,10 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
 
 
 def _render_lists(fields: Mapping[str, Json], context: Mapping[str, Json], budget: RenderBudget) -> dict[str, Json]:
-    """Render the templates in literal lists. A string in place of a list is an expression, and is evaluated later."""
+    """Render the templates inside the item lists that are written out in `for_each`.
+
+    A string in place of a list is an expression, and is evaluated later.
+    """
     problems: list[Problem] = []
 
     def render_list(value: Json, *path: str) -> Json:
@@ -110,7 +113,7 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
 
 
 def _charge_matrix_cost(cost: int, eval_budget: EvaluationBudget) -> None:
-    """Charge the cost of expanding a matrix. Raise `TemplateError` if the run's budget is exceeded."""
+    """Deduct the cost of expanding a `for_each` matrix from the run's budget, or raise `TemplateError` if too high."""
     try:
         eval_budget.consume(cost)
     except TemplateError:
@@ -138,7 +141,10 @@ def _validate_unique_keys(
 def get_item_key(
     fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], eval_budget: EvaluationBudget
 ) -> str:
-    """Return the key of an item, which defaults to its index. Raise `TemplateError` if the key is invalid."""
+    """Return the key that names the task of a `for_each` item. It defaults to the item's index.
+
+    Raise `TemplateError` if the key is invalid.
+    """
     if "key" not in fields:
         return str(n)
     budget = RenderBudget(eval_budget=eval_budget)
@@ -153,7 +159,7 @@ def get_item_key(
 
 
 def chunk_items(items: Sequence[Json]) -> Iterator[ItemChunk]:
-    """Split the items into chunks for storage."""
+    """Split the items of a `for_each` task into JSON chunks of limited size, for storage in the database."""
     for start in range(0, len(items), CHUNK_MAX_ITEMS):
         chunk = items[start : start + CHUNK_MAX_ITEMS]
         # This is ten times faster than encoding each item separately.
@@ -177,7 +183,7 @@ def _chunk_by_length(items: Sequence[Json], start: int) -> Iterator[ItemChunk]:
 
 
 def parse_item_chunk(text: str) -> list[Json]:
-    """Return the items in a chunk."""
+    """Return the `for_each` items in a stored JSON chunk."""
     found: list[Json] = json.loads(text)
     return found
 
@@ -190,7 +196,10 @@ PAGE_BYTES = MAX_OUTPUT_BYTES - 1024
 
 
 class PageCursor(BaseModel):
-    """The position at which a page starts. `version` detects that the file has changed between pages."""
+    """The position in a `for_each` item file at which the next page of items starts.
+
+    `version` is the file's size and modification time, which reveal a change between two pages.
+    """
 
     model_config = ConfigDict(frozen=True)
 
@@ -200,7 +209,7 @@ class PageCursor(BaseModel):
 
 
 class ItemPage(BaseModel):
-    """One page of items from a file. `next` is None on the last page."""
+    """One page of `for_each` items read from a file. `next` is where the next page starts, or None at the end."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -209,7 +218,7 @@ class ItemPage(BaseModel):
 
 
 class ReadItemsSpec(KindSpec):
-    """The spec of a dispatch that reads one page of an item file. Only the scheduler creates it.
+    """A request to a worker to read one page of `for_each` items from a file. Only the scheduler creates it.
 
     `item_count` and `item_bytes` are the number and the size of the items on the previous pages.
     """
@@ -255,7 +264,7 @@ def _check_file_version(file: BinaryIO, expected: str | None) -> str:
 
 
 def _parse_item(line: bytes, number: int, *, is_json: bool) -> tuple[Json, int]:
-    """Return the item on a line, and the space that it takes up in a page."""
+    """Parse one line of a `for_each` item file. Return the item and its size in bytes as JSON."""
     try:
         text = line.decode("utf-8-sig").rstrip("\r\n")
         item = from_json(text) if is_json else text

@@ -49,7 +49,7 @@ _TASK_COST, _SPEC_COST = 1_000, 25_000
 
 @dataclass(frozen=True, slots=True)
 class RunContext:
-    """The attributes of a run other than its workflow and parameters.
+    """A run's ID, owner, project and other attributes that are needed to plan it, besides workflow and parameters.
 
     `priority` and `task_class` override the values of every task. If `is_child` is true, they were inherited from the
     parent task.
@@ -68,7 +68,7 @@ class RunContext:
 
 @dataclass(frozen=True, slots=True)
 class TaskPlan:
-    """The plan for one task of a run.
+    """One task of a run, ready to be stored: its dependencies, its scheduling settings and what it executes.
 
     `n` is the task's number, counted from 0 in definition order, and `needs` holds the numbers of its upstream tasks.
     `spec` is the task spec that is dispatched to a worker, or an unresolved spec if `is_unresolved` is true. Several
@@ -141,7 +141,10 @@ class ParsedForEach(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ParsedTask:
-    """A task of a definition: the part of its plan that all runs share, and the names that its templates use."""
+    """A task of a workflow definition before a run's parameters are filled in.
+
+    It holds the part of the task's plan that all runs share, and the names that its templates use.
+    """
 
     plan: TaskPlan
     references: TemplateReferences
@@ -194,7 +197,10 @@ def plan_tasks(
 def validate_constant_templates(
     parsed: Sequence[ParsedTask], eval_budget: EvaluationBudget, problems: list[Problem]
 ) -> None:
-    """Check the templates that have the same value in every run. `eval_budget` covers the whole definition."""
+    """Render the templates that have the same value in every run, and add their errors to `problems`.
+
+    `eval_budget` limits the cost for the whole definition.
+    """
     for task in parsed:
         references = task.references
         if eval_budget.is_exhausted:
@@ -211,7 +217,10 @@ def validate_constant_templates(
 
 
 def validate_constant_conditions(parsed: Sequence[ParsedTask], eval_budget: EvaluationBudget) -> list[Problem]:
-    """Return the problems of conditions and item lists that are the same in every run. This is as costly as a plan."""
+    """Return the errors in `when` conditions and `for_each` lists that are the same in every run.
+
+    This takes as long as planning a run.
+    """
     problems: list[Problem] = []
     for task in parsed:
         if eval_budget.is_exhausted:
@@ -310,7 +319,7 @@ def _plan_map(
 def _build_unresolved_spec(
     task: ParsedTask, context: Mapping[str, Mapping[str, Json]], **extra: Json
 ) -> dict[str, Json]:
-    """Build the unresolved spec of a task.
+    """Bundle a task's unrendered spec with the values that are already known, so that it can be rendered later.
 
     `extra` may contain `when` (if it is still undecided), `for_each`, and `repeat` together with the variables of the
     first iteration as `item`. Values of None are omitted.
@@ -367,7 +376,7 @@ _MAX_CONCURRENCY_KEY_LENGTH = 200
 
 
 def add_limits(key: SchedulingKey, extra: Iterable[LimitUse]) -> SchedulingKey:
-    """Return a scheduling key with additional limits. They replace existing limits of the same name."""
+    """Return a copy of a task's scheduling key with more concurrency limits, which replace those of the same name."""
     uses = {use.name: use for use in (*parse_limit_uses(key.limits), *extra)}
     return key._replace(limits=format_limit_uses(uses.values()))
 
@@ -389,7 +398,7 @@ def resolve_limits(
 def resolve_limit(
     use: LimitUse, context: Mapping[str, Json], eval_budget: EvaluationBudget, path: JsonPath
 ) -> LimitUse:
-    """Render the name of one limit. Raise `InvalidWorkflowError` if the result is invalid."""
+    """Render the templates in the name of a concurrency limit. Raise `InvalidWorkflowError` if it is invalid."""
     name = _render_name(use.name, context, eval_budget, path)
     if not LIMIT_NAME_PATTERN.fullmatch(name) or name.startswith(QUOTA_PREFIX):
         raise InvalidWorkflowError(format_problems([Problem(path, format_invalid_limit_name(name))]))

@@ -121,7 +121,7 @@ def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: J
 
 
 def add_all_generated_tasks(definition: Mapping[str, Any], outputs: Mapping[str, Json]) -> dict[str, Json]:
-    """Return the definition as it would be after tasks have succeeded with the given outputs.
+    """Return the definition extended by the tasks that its `generates_tasks` tasks list in their `outputs`.
 
     Raises:
         InvalidWorkflowError: If the generated tasks cannot be added.
@@ -172,12 +172,16 @@ def is_extension_of(extended: Mapping[str, Any], original: Mapping[str, Any]) ->
 
 
 def has_tasks(output: Json) -> TypeGuard[dict[str, Json]]:
-    """Return whether an output contains tasks to add. An output that was set manually may not contain any."""
+    """Return whether a task's output lists new tasks to add to the run. A manually set output may not list any."""
     return isinstance(output, dict) and "tasks" in output
 
 
 def _find_replaced_tasks(definition: Mapping[str, Any], parent: str, added: Mapping[str, Json]) -> set[str]:
-    """Return the tasks that `parent` generated earlier, plus the descendants of those that are no longer generators."""
+    """Return the previously generated tasks to remove when the task `parent` generates the tasks `added` instead.
+
+    These are all tasks that `parent` generated earlier. If one of them no longer generates tasks itself, its own
+    generated tasks are removed too, recursively.
+    """
     by_parent = group_generated_tasks(definition)
     found = {*by_parent.pop(parent, ())}
     pending = [name for name in found if not _is_generator(added.get(name))]
@@ -302,7 +306,10 @@ def has_structure_changed(first: TaskPlan, second: TaskPlan) -> bool:
 
 
 def get_item_source(unresolved_spec: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the `for_each` fields of an unresolved spec that determine the items and their names."""
+    """Return the `for_each` fields of a task spec that determine its items and their names.
+
+    Settings such as `max_parallel`, which only control how the items run, are omitted.
+    """
     return {name: value for name, value in unresolved_spec.get("for_each", {}).items() if name not in _MAP_LIMIT_FIELDS}
 
 
@@ -311,5 +318,8 @@ def _get_structure_key(task: TaskPlan) -> tuple[object, ...]:
 
 
 def _get_spec_key(task: TaskPlan) -> str:
-    """Return a comparable form of a spec without its map limits. It is a string, because `1 == True` in Python."""
+    """Return a task's spec as a string for comparison, without the `for_each` settings that cannot affect results.
+
+    Strings are compared instead of dictionaries, because `1 == True` in Python.
+    """
     return repr({**task.spec, "for_each": get_item_source(task.spec)}) if task.is_unresolved else task.spec_json

@@ -38,7 +38,9 @@ _PROBLEM_COST = 5_000_000
 
 
 class SubmissionPlanner:
-    """Plans the runs of one submission within a cost budget, because all other work waits in the meantime.
+    """Creates and plans the runs of one submission, and limits the total cost of doing so.
+
+    The limit is needed because all other work waits during planning.
 
     A short message can request ten thousand runs of a workflow with thousands of tasks. The budget depends neither on
     elapsed time nor on the host, so that every scheduler plans the same runs.
@@ -102,7 +104,7 @@ def build_run_row(
     project: str = DEFAULT_PROJECT,
     key: str | None = None,
 ) -> RunRow:
-    """Build the row for a run that is accepted but not yet expanded. `key` is its concurrency key.
+    """Build the database row for a new run whose tasks have not been created yet. `key` is its concurrency key.
 
     All runs with the same concurrency key are assigned to the same shard, so that a single scheduler decides which of
     them may run.
@@ -164,7 +166,10 @@ def build_definition_row(definition: WorkflowDefinition, now: datetime) -> Defin
 
 _COUNT_TTL = timedelta(seconds=1)
 _COUNT_TTL_PER_RUN = timedelta(microseconds=20)
-"""A cached count stays valid this much longer per counted run, so that counting takes a small share of the time."""
+"""The time that each unfinished run adds to the lifetime of the cached run counts.
+
+Counting many runs is slow, so it is then done less often.
+"""
 
 
 class RunQuotaTracker:
@@ -176,7 +181,10 @@ class RunQuotaTracker:
         self._ttl = _COUNT_TTL
 
     def try_admit(self, tx: Transaction, owner: str, runs: int, max_queued: int | None, now: datetime) -> str | None:
-        """Admit and count new runs for an owner. If that would exceed `max_queued`, return the reason instead."""
+        """Add new runs to an owner's count of unfinished runs and return None, if the quota `max_queued` allows them.
+
+        Otherwise, leave the count unchanged and return an error message.
+        """
         if max_queued is None or not runs:
             return None
         if self._counted_at is None or abs(now - self._counted_at) >= self._ttl:
@@ -190,7 +198,9 @@ class RunQuotaTracker:
 
 
 def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) -> str | None:
-    """Return the reason for rejecting a run with `when_full: reject`, or None if it is admitted.
+    """Return an error message if a run has `when_full: reject` and too many runs with its concurrency key exist.
+
+    Return None if the run may be accepted.
 
     `pending_count` is the number of runs with the same key that are being accepted ahead of this run.
     """

@@ -28,7 +28,9 @@ _EXTRA_TIMES = (
 
 
 class TargetJobSettings(NamedTuple):
-    """A target's settings for one job, which are stored as JSON.
+    """The defaults, resource limits and setup commands of a target (such as a cluster) that apply to one job.
+
+    They are stored with the job as JSON.
 
     `defaults` and `max_resources` cover all resources except time.
     """
@@ -51,7 +53,7 @@ class TargetJobSettings(NamedTuple):
 
 
 def parse_target_settings(stored: Mapping[str, Json]) -> TargetJobSettings:
-    """Parse stored settings. Unknown fields, which a later release may have written, are ignored."""
+    """Parse the target settings stored with a job. Unknown fields, perhaps from a newer version, are ignored."""
     return TargetJobSettings(**{name: value for name, value in stored.items() if name in TargetJobSettings._fields})
 
 
@@ -99,7 +101,10 @@ def validate_resource_limits(
 def _validate_task_count(
     resources: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath
 ) -> Iterator[Problem]:
-    """Validate the job's `tasks` resource, after defaults. A node runs one task unless administrators allow more."""
+    """Yield a problem if a job requests fewer processes (`resources.tasks`) than nodes, or more than are allowed.
+
+    A node may run only one process, unless the target has a maximum for `tasks`.
+    """
     tasks_path, nodes = (*path, "resources", "tasks"), resources.get("nodes") or 1
     tasks = resources.get("tasks") or nodes
     if tasks < nodes:
@@ -109,10 +114,11 @@ def _validate_task_count(
 
 
 def get_extra_time_s(spec: Mapping[str, Json]) -> float:
-    """Return the number of seconds beyond a job's timeout that count towards its target's time limit.
+    """Return how many seconds a job requests for its `after` command and its checkpoint, above their defaults.
 
-    The default values of `after.timeout` and `checkpoint.stop_grace_period` are a fixed margin and do not count, so
-    that a job can request exactly the limit. Values that still contain templates do not count either.
+    This time is added to the job's timeout when the job is checked against the time limit of its target. Only the part
+    of `after.timeout` and `checkpoint.stop_grace_period` above the default value counts, so that a job with default
+    values can have a timeout of exactly the limit. A value that still contains a template counts as 0.
 
     Args:
         spec: The `job` section, either as written or rendered.
@@ -126,7 +132,7 @@ def get_extra_time_s(spec: Mapping[str, Json]) -> float:
 
 
 def validate_total_time(spec: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath) -> Iterator[Problem]:
-    """Yield a problem if the total run time of all parts of a job may exceed the target's limit."""
+    """Yield a problem if a job's timeout plus its `after` and checkpoint times exceeds the target's time limit."""
     extra_s = get_extra_time_s(spec)
     if settings.max_time_s is not None and settings.timeout_s <= settings.max_time_s < settings.timeout_s + extra_s:
         message = (

@@ -31,7 +31,7 @@ def load_task_results(
     tx: Transaction, run: RunId, unresolved_spec: Mapping[str, Any], dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS,
     dirty_maps: Mapping[TaskRef, MapRow] = _NO_MAPS, *, eval_budget: EvaluationBudget,
 ) -> TaskResults:  # fmt: skip
-    """Return the task results that an unresolved spec refers to.
+    """Load the states and outputs of the upstream tasks that a task's unrendered templates refer to.
 
     `dirty_tasks` and `dirty_maps` hold finished tasks and changed maps that have not been written to the database yet.
     The cost of reading is added to `eval_budget`.
@@ -79,7 +79,10 @@ def _build_map_result(  # noqa: PLR0917 - the map and the sources of its items
     dirty_tasks: Mapping[TaskRef, TaskRow],
     eval_budget: EvaluationBudget,
 ) -> dict[str, Json]:
-    """Return the result of a map. Its output lists the item outputs in order, with null for items that have none."""
+    """Return the state and output of a `for_each` task, as templates see them.
+
+    The output is the list of the items' outputs in order, with null for items that have none.
+    """
     length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.created))
     eval_budget.cost += _BYTE_COST * length
     _check_length(name, row.created, length)

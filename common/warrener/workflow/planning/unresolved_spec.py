@@ -47,7 +47,7 @@ _EMPTY: Mapping[str, Json] = {}
 
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
-    """Return a task's unresolved spec, with the results of its waits among its known values.
+    """Return the unrendered spec of a task row, with the results of its `awaits` added to the template values.
 
     The result is empty if the task's spec is already resolved.
     """
@@ -60,7 +60,10 @@ def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
 def build_item_spec(
     unresolved_spec: Mapping[str, Json], item: Json, *, upstream_item: int | None = None
 ) -> dict[str, Json]:
-    """Return the unresolved spec of one item. `upstream_item` is the task number of the item that it follows."""
+    """Derive the unrendered task spec for one item from the spec of its `for_each` task.
+
+    If the task depends on another task item by item, `upstream_item` is the task number of the matching item.
+    """
     fields = unresolved_spec["for_each"]
     spec = {name: value for name, value in unresolved_spec.items() if name not in _MAP_ONLY_FIELDS}
     if "item_data" in spec:
@@ -111,7 +114,7 @@ def evaluate_when(
 def evaluate_until(
     unresolved_spec: Mapping[str, Json], results: TaskResults, output: Json, *, eval_budget: EvaluationBudget
 ) -> bool:
-    """Return whether a task with `repeat` is finished, given its latest output.
+    """Return whether the `until` condition of a repeating task is true for its latest output, which ends the loop.
 
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if the `until` condition cannot be evaluated.
@@ -171,7 +174,7 @@ def resolve_spec(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY, *,
     attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, eval_budget: EvaluationBudget,
 ) -> dict[str, Json]:  # fmt: skip
-    """Render an unresolved spec to the spec that is dispatched to a worker.
+    """Render the remaining templates of a task spec, and return the final spec that is sent to a worker.
 
     If `unresolved_spec["attempt"]` is set, the result is valid for one attempt only. `param_overrides` replaces
     parameters of the run for this attempt.
@@ -197,7 +200,7 @@ def resolve_spec(
 def build_context(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY
 ) -> dict[str, Json]:
-    """Return the values of all names that the expressions in an unresolved spec can use."""
+    """Return the variables, such as `params`, `run` and `tasks`, with which a task's templates are rendered."""
     values = unresolved_spec["known"]
     if "run_status" in unresolved_spec:
         values = {**values, "run": {**values["run"], **unresolved_spec["run_status"]}}
@@ -219,7 +222,7 @@ def render_spec(
 
 
 def validate_spec(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> dict[str, Json]:
-    """Validate a rendered task spec, and return it as the payload of a dispatch."""
+    """Validate a rendered task spec, and return it in the JSON form that is sent to a worker."""
     try:
         return KIND_SPECS[kind].model_validate(spec).to_payload()
     except ValidationError as error:

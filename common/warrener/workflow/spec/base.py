@@ -47,7 +47,7 @@ _REJECTED_FIELD_MESSAGES = {
     for level, names in UNSUPPORTED_FIELDS.items()
 }
 _TEMPLATED_FIELDS = frozenset({"limits", "produces", "cache"})
-"""The fields that `validate_model` validates and that accept templates."""
+"""The fields outside a task's `env`, `stage`, `job` or `call` section in which templates are allowed."""
 M = TypeVar("M", bound=BaseModel)
 
 
@@ -87,7 +87,7 @@ def validate_name(name: str, rule: NameRule, path: JsonPath, problems: list[Prob
 
 
 class SpecModel(BaseModel):
-    """The base class for fields that users write. An unknown field is an error.
+    """The base class for the models of user-written YAML sections. An unknown field is an error.
 
     The docstring of each field is its description in the JSON Schema, which editors show to workflow authors.
     """

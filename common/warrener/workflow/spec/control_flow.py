@@ -121,7 +121,10 @@ def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Prob
 
 
 def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[Problem]:
-    """Validate an item file that another task produces, as far as that is possible before rendering."""
+    """Yield the problems of a `for_each` whose item file is written by another task (`made_by`).
+
+    Templates in the file's path are checked only after they are rendered.
+    """
     if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
         yield Problem(path, "made_by requires exactly one of lines: and json_lines:, and no other source of items")
     for field, file in for_each.files.items():
@@ -134,7 +137,10 @@ def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[
 
 
 class Dependency(NamedTuple):
-    """An upstream task and the condition of the edge, in the form that `warrener.scheduling.joins` expects."""
+    """An upstream task, and the outcome or switch case that it must have. None means that it must succeed.
+
+    The condition has the form that `warrener.scheduling.joins` expects.
+    """
 
     task: str
     condition: str | None = None
@@ -194,7 +200,11 @@ def _parse_dependency(item: Json, path: JsonPath, problems: list[Problem]) -> De
 
 
 class MapChain(NamedTuple):
-    """A task's position in a chain of maps: its upstream map, the chain's first map, and the item variable's name."""
+    """Links a task with an `each: true` dependency to the `for_each` task whose items it processes.
+
+    `upstream` is the task that it depends on directly, `root` is the `for_each` task at the start of the chain, and
+    `item_name` is the name of the item variable.
+    """
 
     upstream: str
     root: str
@@ -202,11 +212,11 @@ class MapChain(NamedTuple):
 
 
 ChainRoot = tuple[str, str] | None
-"""The first map of a chain and the name of its item variable, or None if the chain has no map."""
+"""The `for_each` task at the start of a chain of `each` dependencies and its item variable's name, or None."""
 
 
 def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, ChainRoot]) -> MapChain | None:
-    """Follow a chain of `each` dependencies to its first map. Return None if the chain has no map.
+    """Follow `each: true` dependencies upstream from the task `name` to a `for_each` task, or return None.
 
     `root_cache` caches the results by task name, because chains can be long and every task in a chain needs the result.
     """

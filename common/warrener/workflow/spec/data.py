@@ -40,7 +40,10 @@ EVENT_RETENTION = timedelta(days=30)
 
 
 def _validate_data_path(text: str) -> str:
-    """Validate a partition path. The data set name must be literal, so that the data graph is known before any run."""
+    """Validate the path of a data set partition, which may contain templates except in the data set's name.
+
+    The name must be literal, so that it is known before any run which workflows read and write the data set.
+    """
     validate_topic_name(text.partition("/")[0]) if TEMPLATE_OPEN in text else validate_partition_path(text)
     return text
 
@@ -85,7 +88,7 @@ class _WindowConditionSpec(ConditionSpec):
     zone: Annotated[str, AfterValidator(_validate_timezone)] | None = None
     """The time zone of the window. The default is the zone of the workflow's schedule, or else UTC."""
     at_least: int | None = Field(default=None, ge=1, le=MAX_WINDOW_MEMBERS, strict=True)
-    """How many members of the window are enough. The default is all of them."""
+    """How many of the runs or partitions in the window are enough. The default is all of them."""
 
     def _validate_window_size(self, text: str, *, is_counted: bool) -> None:
         window = parse_window(text)
@@ -99,7 +102,7 @@ class _WindowConditionSpec(ConditionSpec):
 
 
 class RunsConditionSpec(_WindowConditionSpec):
-    """Waits for the runs of a workflow within a window."""
+    """Waits for the runs of a workflow whose logical times lie in a time window."""
 
     workflow: NameText
     """The workflow whose runs to wait for, or `self`."""
@@ -139,7 +142,7 @@ class DatasetConditionSpec(_WindowConditionSpec):
     quality: RequiredQuality = "announced"
     """Whether any announced version is enough, or it must have passed its checks."""
     max_age: PositiveDuration | None = None
-    """The maximum age of the version."""
+    """The maximum age of the partition's version."""
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
@@ -157,7 +160,7 @@ class DatasetConditionSpec(_WindowConditionSpec):
 
 
 class EventConditionSpec(ConditionSpec):
-    """Waits for one event of each name, or for the number of events given in `first`."""
+    """Waits until each of the named events has arrived, or until `first` such events have arrived."""
 
     event: Annotated[tuple[TopicName, ...], Field(min_length=1, max_length=20), OneOrMany()]
     """The name of the event, or a list of names."""
@@ -248,7 +251,7 @@ _ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|CPUS|MEMORY
 
 
 class ProducedDatasetSpec(ShortFormModel):
-    """A partition that the task announces when it succeeds."""
+    """A data set partition that the task announces as available when it succeeds."""
 
     short_form = ShortForm("dataset", (str,), "the path of a partition, or a mapping with dataset:")
 
@@ -327,7 +330,7 @@ def parse_awaits(raw: Json, path: JsonPath, problems: list[Problem]) -> list[dic
 
 
 class TaskDataSpec(SpecModel):
-    """The data fields of a task."""
+    """The task fields for waiting, producing data sets, caching results and deferring completion."""
 
     awaits: AwaitsField = None
     """Runs, data, events, files and URLs to wait for."""
@@ -344,7 +347,10 @@ class TaskDataSpec(SpecModel):
 def parse_task_data(
     task: TaskDataSpec, fields: Mapping[str, Json], kind: TaskKind, path: JsonPath, problems: list[Problem]
 ) -> dict[str, Json]:
-    """Return the data fields of a task as JSON. `fields` is the task as written. The result is empty for most tasks."""
+    """Return a task's `awaits`, `produces`, `cache` and `defer` fields as JSON. Most tasks have none of them.
+
+    `fields` is the task as written.
+    """
     data = {
         "awaits": parse_awaits(task.awaits, path, problems),
         **task.model_dump(mode="json", include={"produces", "cache", "defer"}, exclude_none=True),
@@ -368,7 +374,10 @@ def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: 
 
 
 def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str, Json]) -> dict[str, Json]:
-    """Adapt a task spec to `cache` and `defer`: a call gets `once`, and a job gets environment variables."""
+    """Return a task's spec with the additions that `cache` and `defer` require.
+
+    A function call gets `once: true`, and a job gets environment variables that tell it about these features.
+    """
     if kind is TaskKind.CALL and ("cache" in data or "defer" in data):
         return {**spec, "once": True}
     if kind is TaskKind.JOB and data.keys() & _DATA_ENV_VARS and isinstance(env := spec.get("env", {}), dict):
@@ -377,7 +386,7 @@ def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str
 
 
 class DataTemplate(NamedTuple):
-    """A template or expression in a task's data fields, with the extra names that are defined only there."""
+    """A template or expression in a task's `awaits`, `produces` or `cache`, with the extra variables it may use."""
 
     path: JsonPath
     text: str
@@ -386,7 +395,7 @@ class DataTemplate(NamedTuple):
 
 
 def iter_data_templates(data: Mapping[str, Json]) -> Iterator[DataTemplate]:
-    """Yield the templates and expressions in a task's data fields."""
+    """Yield the templates and expressions in a task's `awaits`, `produces` and `cache` fields."""
     awaited = ("awaited",) * ("awaits" in data)
     for n, entry in enumerate(data.get("awaits", ())):
         names = ("day",) * ("days" in entry) + ("time",) * ("times" in entry)
@@ -409,15 +418,16 @@ def iter_data_templates(data: Mapping[str, Json]) -> Iterator[DataTemplate]:
 
 
 def split_map_data(data: Mapping[str, Json], item: str | None, followed: Collection[str] = ()) -> dict[str, Json]:
-    """Return the `data` and `item_data` entries of an unresolved spec for a task's data fields.
+    """Split a task's `awaits`, `produces`, `cache` and `defer` into those for the whole task and those per item.
 
-    For a map, a field or produced data set goes into `item_data` if it refers to the item, to the item's output, or to
-    an upstream map that the task follows.
+    The result has the former under `data` and the latter under `item_data`, which only a `for_each` task has. `cache`
+    and `defer` always apply per item. The other entries do if they refer to the item, to the item's output, or to an
+    upstream task that this task follows item by item.
 
     Args:
-        data: The parsed data fields.
-        item: The name of the item variable, or None if the task is not a map.
-        followed: The names of the maps that the task follows item by item.
+        data: The parsed fields.
+        item: The name of the item variable, or None if the task has no `for_each`.
+        followed: The names of the tasks that the task follows item by item.
     """
     if item is None:
         return {"data": data} if data else {}

@@ -36,7 +36,7 @@ class ExternalJobSpec(SpecModel):
 
 
 def convert_to_call(fields: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> dict[str, Json] | None:
-    """Return the `call` section that launches the external job of a task, or None if the task is invalid."""
+    """Translate a task's `external` section to the `call` section that launches the job, or return None if invalid."""
     problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
     external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):

@@ -41,7 +41,7 @@ def build_json_schema() -> JsonSchemaValue:
 
 
 class _WorkflowSchemaGenerator(GenerateJsonSchema):
-    """Describes the models as users write them: with descriptions and short forms, and with durations as text."""
+    """Generates a JSON Schema for the YAML that users write: with descriptions, short forms and durations as text."""
 
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
         model, result = schema["cls"], super().model_schema(schema)
@@ -60,7 +60,10 @@ class _WorkflowSchemaGenerator(GenerateJsonSchema):
         return {"anyOf": [{**properties[field_name], "type": [_JSON_TYPES[type_] for type_ in types]}, result]}
 
     def default_schema(self, schema: core_schema.WithDefaultSchema) -> JsonSchemaValue:
-        """Include a default only if it is a value that a user could write, and not one that means "not set"."""
+        """Return the JSON Schema of a field that has a default value.
+
+        The default is listed only if a user could write it, and not if it merely means "not set".
+        """
         result, default = self.generate_inner(schema["schema"]), schema.get("default")
         if isinstance(default, timedelta):
             default = format_duration(default.total_seconds())

@@ -50,7 +50,7 @@ from warrener.workflow.templates import TEMPLATE_OPEN
 NON_TEMPLATE_FIELDS = frozenset(
     {"function", "once", "manager", "lock", "time", "application", "target", "options", "files", "cases"}
 )
-"""The fields that must be valid as written. In other fields, a template is validated once it is rendered."""
+"""The fields that cannot be given as a template. In other fields, a template is validated once it is rendered."""
 
 
 TemplateText = Annotated[str, StringConstraints(pattern=r"\{\{")]
@@ -66,12 +66,12 @@ def _allow_templates(schema: dict[str, Any]) -> None:
 
 
 class KindSpec(SpecModel):
-    """The base class for the kind-specific sections and their parts."""
+    """The base class for the section that says what a task does, such as `job` or `call`, and for its parts."""
 
     model_config = ConfigDict(populate_by_name=True, json_schema_extra=_allow_templates)
 
     def to_payload(self) -> dict[str, Json]:
-        """Return the spec as the JSON payload of a dispatch, without the fields that have their default values."""
+        """Return the spec in the JSON form that is sent to a worker, omitting fields with default values."""
         return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
 
 
@@ -226,7 +226,7 @@ APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
 
 
 def _coerce_to_string(value: Any) -> Any:
-    """Convert a number or boolean, which a whole-value template can produce, to a string for the command line."""
+    """Convert a number or boolean to a string for the command line. A template can produce such values."""
     if isinstance(value, bool):
         return "true" if value else "false"
     return str(value) if isinstance(value, (int, float)) else value
@@ -489,7 +489,7 @@ def _validate_target_name(value: str) -> str:
 
 
 class SetupSpec(KindSpec):
-    """The part of a job that only the targets file can set."""
+    """The shell setup and plug-in settings of a job, which administrators define in the targets file."""
 
     init: tuple[str, ...] = ()
     """Shell lines that run before each command of the job."""
@@ -601,7 +601,7 @@ class CallSpec(KindSpec):
     args: dict[str, Json] = Field(default_factory=dict)
     """The function's keyword arguments."""
     once: bool = Field(default=False, strict=True)
-    """Whether the worker claims each attempt first, so that no attempt starts twice.
+    """Whether the worker gets the scheduler's permission before it starts an attempt, so that none starts twice.
 
     A lost attempt is still followed by another attempt, unless `on_lost` says otherwise.
     """
@@ -632,7 +632,7 @@ class SubWorkflowSpec(KindSpec):
 
 
 class ApprovalSpec(KindSpec):
-    """The input that an approval requests. The fields follow the rules for parameters, and become the output."""
+    """The values that an approval task asks a person for. They are declared like parameters, and become its output."""
 
     fields: dict[str, Json] = Field(min_length=1, max_length=100)
 

@@ -176,7 +176,10 @@ ParamDeclarations = dict[str, ParamSpec | str | float | bool | list[Json] | None
 def parse_params(
     raw_params: Mapping[str, Json], problems: list[Problem], base_path: JsonPath = PARAMS_PATH
 ) -> dict[str, ParamSpec]:
-    """Parse the parameters of a workflow, or other fields with the same rules that are located at `base_path`."""
+    """Parse the parameter declarations of a workflow, or the input fields of an approval, which have the same form.
+
+    `base_path` is their location in the definition, for error messages.
+    """
     patterns = [spec.get("pattern") for spec in raw_params.values() if isinstance(spec, dict)]
     if (
         sum(estimate_expanded_length(pattern) for pattern in patterns if isinstance(pattern, str))
@@ -380,7 +383,7 @@ _VALUE_VALIDATORS: dict[ParamType | None, Callable[[str], str | None]] = {
 def apply_env_values(
     params: dict[str, ParamSpec], values: Mapping[str, Mapping[str, Json]], chosen: str | None, problems: list[Problem]
 ) -> dict[str, ParamSpec]:
-    """Return the parameters with the `chosen` set of values as their defaults.
+    """Return the parameter declarations with their defaults replaced by the entry `chosen` of the `values` field.
 
     All sets are validated, so that a mistake in the production values already shows up on a laptop.
     """

@@ -38,7 +38,7 @@ RequirementList = Annotated[tuple[RequirementText, ...], Field(max_length=MAX_PL
 
 
 class PreferenceSpec(Preference, ShortFormModel):
-    """A placement preference."""
+    """A condition that the task's worker should preferably meet, with a weight."""
 
     short_form = ShortForm("if", (str,), "a condition, or a mapping such as {if: ssd, weight: 30}")
 
@@ -55,14 +55,17 @@ class SpreadSpec(Spread):
 
 
 class AffinitySpec(Affinity):
-    """Places a task where its upstream tasks, or the run's first task with this field, ran."""
+    """Runs a task on the same host, or in the same other location, as related tasks.
+
+    These are the upstream tasks in `with`, or else the run's first task that has this field.
+    """
 
     tasks: Annotated[tuple[str, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()] = Field((), alias="with")
     by: AttributeName = "host"
 
 
 def validate_stored_policy(policy: TaskPolicy) -> None:
-    """Raise `ValueError` if a policy from the database is corrupt, or has a requirement that cannot be compiled."""
+    """Raise `ValueError` if a stored task policy is corrupt, or has a worker requirement that cannot be compiled."""
     if isinstance(policy, CorruptPolicy):
         raise ValueError(f"its policy is invalid: {policy.error}")  # noqa: TRY004 - the stored value is invalid
     for text in policy.requires:

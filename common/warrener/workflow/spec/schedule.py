@@ -76,7 +76,7 @@ MAX_DATES = 1_000
 NON_TIMING_FIELDS = frozenset(
     {"misfire", "misfire_after", "catch_up", "overlap", "order", "max_waiting", "jitter", "params", "label"}
 )
-"""The schedule fields that do not affect the logical times."""
+"""The schedule fields that do not affect the times at which runs are due."""
 
 
 def _validate_whole_seconds(duration: timedelta) -> timedelta:
@@ -167,7 +167,7 @@ _MINUTES_PER_DAY = 24 * 60
 
 
 def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Problem]) -> DaySet:
-    """Return the days that `except` excludes. Calendars that it does not refer to are validated too."""
+    """Return the days that a schedule's `except` field excludes. All calendars are validated, even unused ones."""
     named, calendars = fields.schedule.excluded, fields.calendars
     entries: dict[JsonPath, str] = {
         ("schedule", "except", n): entry for n, entry in enumerate(named) if entry not in calendars
@@ -239,13 +239,13 @@ def serialize_schedule(definition: Mapping[str, Json]) -> str | None:
 
 
 def get_schedule_label(rule: str | None) -> str | None:
-    """Return the label in a rule that `serialize_schedule` produced, if there is one."""
+    """Return the `label` of a schedule that `serialize_schedule` converted to JSON, or None if it has none."""
     label: str | None = _decode_rule(rule or "").get("schedule", {}).get("label")
     return label
 
 
 def try_load_schedule(rule: str | None) -> Schedule | None:
-    """Return the schedule for a stored rule, or None if the rule is missing or corrupt."""
+    """Parse a schedule from its stored JSON text. Return None if the text is missing or corrupt."""
     try:
         return None if rule is None else load_schedule(rule)
     except InvalidWorkflowError:
@@ -253,7 +253,7 @@ def try_load_schedule(rule: str | None) -> Schedule | None:
 
 
 def has_same_times(rule: str | None, other: str | None) -> bool:
-    """Return whether two rules differ only in fields that do not affect the logical times."""
+    """Return whether two schedules, given as stored JSON, are equal in all fields that determine when runs are due."""
 
     def get_timing_fields(text: str) -> Json:
         fields: dict[str, Json] = {"schedule": {}} | _decode_rule(text)
@@ -292,7 +292,7 @@ def _load_schedule_uncached(rule: str) -> Schedule:
 
 
 def _decode_rule(rule: str) -> dict[str, Json]:
-    """Return the fields of a stored rule, or an empty dictionary if the rule is corrupt."""
+    """Decode the stored JSON text of a schedule. Return an empty dictionary if it is corrupt."""
     try:
         fields = json.loads(rule)
     except ValueError:
@@ -301,7 +301,7 @@ def _decode_rule(rule: str) -> dict[str, Json]:
 
 
 load_schedule = cache_by_text(_load_schedule_uncached, capacity_chars=2 * _MAX_RULE_LENGTH)
-"""Return the schedule for a rule that `serialize_schedule` produced, or raise `InvalidWorkflowError`."""
+"""Parse a schedule from the JSON text that `serialize_schedule` produced, or raise `InvalidWorkflowError`."""
 
 
 def _extract_schedule_fields(definition: Mapping[str, Json]) -> dict[str, Json]:
@@ -410,7 +410,10 @@ class _ScheduleParser:
         return days
 
     def _format_examples(self, cron: CronExpression, days: DaySet) -> str:
-        """Format the next times for one interpretation of a cron expression. The clock affects only this message."""
+        """Format the next three times at which a cron expression would fire on `days`, for an error message.
+
+        This reads the clock, but the result appears only in that message.
+        """
         timetable = Timetable([CronRecurrence(cron, days, self._zone, DstPolicy())])
         times = islice(timetable.iter_times((self._starts_at or datetime.now(UTC)) - EPSILON), 3)
         return ", ".join(f"{time.astimezone(self._zone):%a %Y-%m-%d %H:%M}" for time in times) or "no day at all"
@@ -475,7 +478,7 @@ _MAX_PARAMS_CHARS = 128 * 1024
 
 
 def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: EvaluationBudget) -> dict[str, Json]:
-    """Render the parameters for a logical time. Raise `InvalidWorkflowError` if a template fails."""
+    """Render the parameters of the scheduled run that is due at `logical`. Raise `InvalidWorkflowError` on failure."""
     if not schedule.params:
         return {}
     unbounded = schedule.timetable.with_bounds()
@@ -496,7 +499,10 @@ def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: E
 def validate_templated_params(
     given: Mapping[str, Json], specs: Mapping[str, ParamSpec], path: JsonPath
 ) -> Iterator[Problem]:
-    """Yield the problems that the parameters have regardless of how their templates are rendered."""
+    """Yield a problem for each unknown, missing or invalid parameter that a schedule or trigger passes to its runs.
+
+    A value that contains a template is not checked against the parameter's type and constraints.
+    """
     yield from validate_secret_params(given, specs, path)
     for name, spec in specs.items():
         if spec.required and name not in given:
@@ -539,7 +545,10 @@ def iter_schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -
 
 
 def find_self_dependency(definition: Mapping[str, Json]) -> str | None:
-    """Return the reason why a workflow's runs should start in chronological order, or None if there is none."""
+    """Return a warning if a workflow waits for its own earlier runs or their data, and otherwise None.
+
+    The runs of such a workflow should start in chronological order.
+    """
     produced = {reference.dataset for reference in find_data_references(definition, "produces")}
     for reference in find_data_references(definition, "awaits"):
         if reference.is_self_reference(definition) or reference.dataset in produced:

@@ -94,7 +94,10 @@ def validate_secret_params(
     path: JsonPath,
     caller_params: Mapping[str, ParamSpec] | None = None,
 ) -> Iterator[Problem]:
-    """Yield a problem for each parameter of type `secret` that a template would set from data.
+    """Yield a problem for each unsafe way of passing a secret as a parameter to another run.
+
+    A template must not choose the value of a `secret` parameter, and a secret must not be passed to a parameter of
+    another type.
 
     Args:
         given: The values for another run's parameters, with their templates not yet evaluated.

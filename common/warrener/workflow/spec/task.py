@@ -61,7 +61,10 @@ from warrener.workflow.templates.compiler import compile_template
 
 
 def get_limit_family(name: str) -> str:
-    """Return the limit family of a templated name, such as `writer:*`. Return any other name unchanged."""
+    """Replace the templated part of a limit's name with `*`, so that `writer:{{ … }}` becomes `writer:*`.
+
+    A name without a template is returned unchanged.
+    """
     return f"{name.partition(TEMPLATE_OPEN)[0]}*" if TEMPLATE_OPEN in name else name
 
 
@@ -93,7 +96,7 @@ def _validate_limit_name(name: str) -> str:
 
 
 class LimitSpec(ShortFormModel):
-    """A task's use of a named limit."""
+    """A task's use of a named concurrency limit that all runs share."""
 
     short_form = ShortForm("name", (str,), "names such as licence, or {name: tape, units: 2, keep: task}")
 
@@ -290,7 +293,7 @@ class TaskSpec:
     """The name of the task that this task cleans up after."""
     repeat: RepeatSpec | None = None
     chain: MapChain | None = None
-    """The chain of maps whose items the task follows."""
+    """The link to the `for_each` task whose items this task processes, if it has an `each: true` dependency."""
     explicit_fields: frozenset[str] = frozenset()
     """Which of `priority` and `retry` the workflow sets explicitly. A task class does not override them."""
     templated_limits: tuple[LimitUse, ...] = ()
@@ -329,11 +332,14 @@ _WORKER_FIELDS = (
 )
 """The fields that apply only to tasks that run on a worker."""
 _DEFAULTS_ONLY_FIELDS = ("timeout", "expected_duration")
-"""The fields that apply to the child run as a whole if the calling task sets them itself."""
+"""The fields that a sub-workflow inherits only from the outer workflow's `defaults`.
+
+If the calling task sets them itself, they apply to the child run as a whole.
+"""
 
 
 class InheritedSpec(SpecModel):
-    """The settings of a child run that its tasks cannot override."""
+    """The settings that a sub-workflow inherits from its calling task and workflow, and cannot override."""
 
     workflows: tuple[str, ...] = Field(default=(), max_length=100)
     """The names of the enclosing workflows, outermost first."""

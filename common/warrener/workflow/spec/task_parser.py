@@ -62,14 +62,17 @@ from warrener.workflow.templates.filters import check_cpu_limit
 
 @dataclass(frozen=True, slots=True)
 class KindSpecParser:
-    """Parses the kind-specific sections of the tasks in one definition, and collects their problems."""
+    """Parses the sections that say what tasks do, such as `job` or `call`, and collects their problems."""
 
     raw_tasks: Mapping[str, Json]
     """The tasks as written in the definition."""
     problems: list[Problem]
 
     def parse(self, kind: TaskKind, raw: Json, path: JsonPath) -> dict[str, Json] | None:
-        """Validate a section as far as its templates allow. Return it unrendered, or None if it is invalid."""
+        """Validate a task's `job`, `call` or similar section, and return it unrendered, or None if it is invalid.
+
+        Values that contain templates are checked only after they are rendered.
+        """
         if kind is TaskKind.STAGE and isinstance(raw, list):
             spec: dict[str, Json] = {"items": raw}
         elif kind is not TaskKind.STAGE and isinstance(raw, dict):
@@ -248,7 +251,7 @@ class TaskParser:
         return task if all(need.condition != ON_EACH for need in needs) else self._link_map_chain(task)
 
     def _link_map_chain(self, task: TaskSpec) -> TaskSpec:
-        """Return the task as a map that runs for each item of the upstream task that it follows."""
+        """Turn a task with an `each: true` dependency into a `for_each` task over the upstream task's items."""
         followed = [need.task for need in task.needs if need.condition == ON_EACH]
         if followed[0] not in self.raw_tasks:
             return task  # This is reported when the dependencies are validated.
@@ -397,7 +400,7 @@ class TaskParser:
         return self._misspelled_groups.get(group, False)
 
     def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:
-        """Validate a task's fields except its section. The result is cached for tasks with identical text."""
+        """Validate the fields that all kinds of tasks share, except `needs`. The result is cached."""
         common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in KIND_FIELDS}
         text = repr(common_fields)
         validated = self._fields_cache.get(text) or validate_model(
@@ -517,7 +520,10 @@ def _to_seconds(duration: timedelta | None) -> float | None:
 def assign_sites(
     tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[Problem]
 ) -> tuple[TaskSpec, ...]:
-    """Assign the run's site to its tasks. The site is `site`, or otherwise the site that a stage task specifies."""
+    """Return the tasks, with those that need the run directory pinned to the site that holds it.
+
+    That site is `site`, or otherwise the first site that a stage task specifies.
+    """
     pinned = [task for task in tasks if task.scheduling_key.site]
     if not site and not pinned:
         return tasks

@@ -66,7 +66,10 @@ _WORKFLOW_FIELDS: FieldTree = {
 
 
 def find_unrendered_templates(definition: Mapping[str, Any]) -> Iterator[Problem]:
-    """Yield a problem for each template that would be passed on as text. The definition must otherwise be valid."""
+    """Yield a problem for each template in a field that is never rendered, where it would remain plain text.
+
+    The definition must otherwise be valid.
+    """
     yield from _search(definition, _WORKFLOW_FIELDS, (), ("logical", "previous", "next"))
     for name, task in definition["tasks"].items():
         if TEMPLATE_OPEN in repr(task):

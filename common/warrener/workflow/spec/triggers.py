@@ -1,4 +1,4 @@
-"""The rules of event consumers: a workflow's trigger (`on`), and the event sources that administrators define.
+"""The settings that say how to react to events: a workflow's trigger (`on`), and administrators' event sources.
 
 This module also finds a workflow's links to data sets and to other workflows, as far as its definition shows them.
 """
@@ -164,7 +164,10 @@ class EventActionSpec(SpecModel):
 
 
 class EventSourceSpec(_ConsumerSpec):
-    """An event source. `rate` is the number of events per second that one gateway accepts."""
+    """A source of incoming events, and the action that they cause.
+
+    `rate` is the number of events per second that one gateway accepts.
+    """
 
     map: EventActionSpec
     project: ProjectText = DEFAULT_PROJECT
@@ -208,7 +211,7 @@ def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_locatio
 
 
 def get_quorum(rule: Mapping[str, Json]) -> int:
-    """Return how many of its data sets a trigger requires."""
+    """Return how many of a trigger's data sets must be announced before it starts a run."""
     return {"all": len(rule["datasets"]), "any": 1}.get(rule["when"]) or int(rule["when"].split()[0])
 
 

@@ -46,7 +46,10 @@ MAX_SUB_WORKFLOWS = 100
 MAX_GENERATOR_TASKS = 100
 """The maximum number of tasks that generate other tasks."""
 MAX_READY_QUEUES = 1_000
-"""The maximum number of ready queues that a definition's tasks use. Schedulers visit every queue in every tick."""
+"""The maximum number of different combinations of limits, requirements, site and app among a workflow's tasks.
+
+Each combination needs its own queue of ready tasks, and schedulers visit every queue in every tick.
+"""
 
 
 _WORKFLOW_NAME_RULE = NameRule(
@@ -233,7 +236,7 @@ def _apply_workflow_settings(
 
 
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
-    """Append the workflow's wait conditions to those of a task, if it is a root task."""
+    """Append the workflow's top-level `awaits` conditions to those of a task, unless it depends on other tasks."""
     if task.needs or task.policy.is_finally or task.cleanup_of is not None:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}

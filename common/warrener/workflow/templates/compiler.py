@@ -69,7 +69,7 @@ def parse_template(text: str) -> list[nodes.Node]:
 
 
 def _skip_valid_templates(text: str) -> str:
-    """Return the text from the first template that cannot be parsed on its own."""
+    """Return the rest of the text, starting at the first `{{ … }}` template that has a syntax error."""
     start = text.find(TEMPLATE_OPEN)
     while (next_start := text.find(TEMPLATE_OPEN, start + len(TEMPLATE_OPEN))) > 0:
         try:
@@ -154,7 +154,7 @@ class TemplateReferences:
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """A string whose expressions have been parsed and checked for unsupported constructs."""
+    """A compiled template: a string whose `{{ … }}` expressions are parsed and checked for unsupported constructs."""
 
     pieces: tuple[str | nodes.Expr, ...]
     references: TemplateReferences
@@ -226,7 +226,7 @@ _compile_cached = cache_by_text(_compile, capacity_chars=256 * 1024)
 
 
 def find_template(text: str, names: Collection[str] = ()) -> str | None:
-    """Return the first Warrener template in a string that will not be rendered, or None.
+    """Return the first `{{ … }}` in a string that looks like a Warrener template, or None.
 
     Other tools use double braces too, so a match must refer to `params`, `tasks`, `run` or one of `names`.
     """
@@ -428,7 +428,7 @@ MAX_INLINE_PARSE_S = 0.3
 _EXPRESSION_PARSE_S, _TOKEN_PARSE_S = 50e-6, 10e-6
 _MIN_ESTIMATED_LENGTH = 4096
 _MAX_ESTIMATE_S = 2.0
-"""The estimate stops at this value, because callers do not need to know how much longer parsing takes."""
+"""The maximum estimated parse time. Callers do not need to know how much longer parsing would take."""
 _JSON_STRING_PATTERN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?', re.DOTALL)
 """Matches a JSON string, even an unterminated one. Otherwise the search would restart at each quote inside it."""
 _TOKEN_PATTERN = re.compile(r"\w+|[^\w\s]")
@@ -440,7 +440,10 @@ def estimate_parse_time_s(definition: str) -> float:
 
 
 def _estimate_uncached(definition: str) -> float:
-    """Scan one string at a time, so that a thread running this function does not block other threads for long."""
+    """Estimate the seconds needed to parse the templates in a JSON text, without using the cache.
+
+    The text is scanned one string at a time, so that this function does not block other threads for long.
+    """
     seen: set[str] = set()
     seconds = 0.0
     for match in _JSON_STRING_PATTERN.finditer(definition):

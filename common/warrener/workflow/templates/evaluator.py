@@ -43,7 +43,7 @@ class _UndefinedError(TemplateError):
 
 
 def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: RenderBudget) -> Json:
-    """Evaluate a node that has passed the compiler's checks. The only exception raised is `TemplateError`."""
+    """Return the value of a syntax tree node of a compiled template. The only exception raised is `TemplateError`."""
     budget.eval_budget.cost += NODE_COST
     try:
         return NODE_EVALUATORS[type(node)](node, context, budget)
@@ -222,7 +222,7 @@ def _require_number(value: Json) -> int | float:
 
 
 def validate_constant(value: Json) -> Json:
-    """Return a template constant. Raise `TemplateError` for a number that JSON parsers could not preserve."""
+    """Return a literal value from a template unchanged. Raise `TemplateError` if it is infinite, NaN or too large."""
     return value if value is None or isinstance(value, (str, bool)) else _validate_number(value)
 
 

@@ -59,7 +59,7 @@ class EvaluationBudget:
         self.cost = 0
 
     def consume(self, size: int) -> None:
-        """Charge `size` against the limit. Raise `TemplateError` if the limit is exceeded."""
+        """Deduct `size` scanned characters from the remaining budget. Raise `TemplateError` if it is exceeded."""
         self.cost += size
         self._remaining -= size
         if self._remaining < 0:
@@ -70,15 +70,15 @@ class EvaluationBudget:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether `consume` has raised. Every further template would fail with the same message."""
+        """Whether the budget has been exceeded. Every further template would fail with the same message."""
         return self._remaining < 0
 
     def add_cost(self, cost: int) -> None:
-        """Record the cost of work that is limited by other means."""
+        """Add to the total `cost` without reducing the remaining budget. This is for work that has its own limit."""
         self.cost += cost
 
     def consume_values(self, *values: Json) -> None:
-        """Charge the cost of scanning the given values in full."""
+        """Deduct the cost of scanning JSON values, including all nested items, from the remaining budget."""
         pending, visited = list(values), 0
         while pending:
             if not (visited := visited + 1) % _VALUES_PER_POLL:
@@ -105,7 +105,7 @@ class RenderBudget:
         self.eval_budget = eval_budget
 
     def consume(self, characters: int) -> None:
-        """Charge a number of output characters. Raise `TemplateError` if the limit is exceeded."""
+        """Deduct a number of output characters from the remaining budget. Raise `TemplateError` if it is exceeded."""
         self._remaining_chars -= characters
         if self._remaining_chars < 0:
             raise TemplateError(
@@ -118,7 +118,7 @@ class RenderBudget:
 
 
 def charge_value_size(value: Json, budget: RenderBudget) -> None:
-    """Charge the size of a JSON value to the budget. Reject values that are not JSON or are nested too deeply."""
+    """Deduct the size of a value from the output budget. Raise `TemplateError` if it is not JSON or is too deep."""
     pending, visited = [(value, 0)], 0
     while pending:
         if not (visited := visited + 1) % _VALUES_PER_POLL:

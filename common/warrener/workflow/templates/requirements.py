@@ -45,7 +45,7 @@ _Evaluator = Callable[[Mapping[str, AttributeValue]], Any]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Requirement:
-    """A compiled requirement, with its source text and the names of the attributes that it reads."""
+    """A compiled condition on a worker's attributes, with its source text and the attribute names that it reads."""
 
     text: str
     names: frozenset[str]
@@ -57,7 +57,7 @@ class Requirement:
 
 @lru_cache(maxsize=4096)
 def parse_requirement(text: str) -> Requirement:
-    """Compile a requirement. Raise `ValueError` with an explanation if it is invalid."""
+    """Compile a condition on a worker's attributes, such as `memory >= 64GiB`. Raise `ValueError` if it is invalid."""
     if len(text) > MAX_REQUIREMENT_LENGTH:
         raise ValueError(f"a requirement can have at most {MAX_REQUIREMENT_LENGTH} characters; split it into several")
     bare = text.strip()
@@ -293,6 +293,6 @@ def _negate(truth: bool | None) -> bool | None:  # noqa: FBT001 - the argument i
 
 
 def _combine(conditions: Iterable[bool | None], *, is_or: bool) -> bool | None:
-    """Return the three-valued `or` of the values if `is_or` is true, and otherwise their `and`."""
+    """Combine conditions with `or` if `is_or` is true, and otherwise with `and`. None stands for "unknown"."""
     found = set(conditions)
     return is_or if is_or in found else None if None in found else not is_or

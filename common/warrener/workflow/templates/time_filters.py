@@ -48,13 +48,19 @@ def shift(time: Json, number: Json, unit: Json, *zone: Json) -> str:
 
 
 def step(time: Json, number: Json, fields: Json) -> str:
-    """Round `time` down to the grid, and return the grid instant that is `number` steps later."""
+    """Round `time` down to a regular series of times (a grid), and return the time that is `number` steps later.
+
+    `fields` defines the grid by `every`, `unit`, `anchor` and an optional `zone`.
+    """
     grid = _parse_grid(fields, time)
     return grid.format_time(grid.floor(parse_datetime(_require_string(time), grid.zone)) + _require_int(number))
 
 
 def back_to(last: Json, first: Json, fields: Json) -> list[str]:
-    """Return the grid instants from `last` back to `first`, newest first. None is earlier than the anchor."""
+    """Return all times of a regular series (a grid) from `last` back to `first`, newest first.
+
+    `fields` defines the grid. Times before the grid's `anchor` are omitted.
+    """
     grid = _parse_grid(fields, last)
     before = grid.floor(parse_datetime(_require_string(first), grid.zone) - timedelta.resolution)
     numbers = range(grid.floor(parse_datetime(_require_string(last), grid.zone)), max(before, -1), -1)

@@ -32,7 +32,7 @@ class PoolDriverError(UnavailableError):
 
 @dataclass(frozen=True, slots=True)
 class PoolMembers:
-    """The members of a pool, as reported by its driver.
+    """The worker processes or containers (members) of a pool, as reported by its driver.
 
     Attributes:
         active: The names of the members that accept work.
@@ -64,7 +64,10 @@ class PoolDriver(Protocol):
     async def list_members(self) -> PoolMembers: ...
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
-        """Start or drain members until `count` are active. If possible, drain those with the lowest `load` first."""
+        """Start workers, or tell some to finish their work and exit, until `count` workers accept work.
+
+        If possible, the workers with the lowest `load` are stopped first.
+        """
         ...
 
 

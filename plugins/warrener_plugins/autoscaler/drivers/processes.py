@@ -255,7 +255,7 @@ class ProcessDriver:
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
     def _try_lock(self, number: int) -> int | None:
-        """Acquire the lock for a worker number and return its descriptor, or `None` if another process holds it."""
+        """Lock the lock file of the worker with this number, and return its descriptor, or `None` if it is locked."""
         lock = os.open(self._get_path(number, "lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -33,7 +33,7 @@ class BatchCommand(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class JobArray:
-    """A batch to submit.
+    """A group of jobs (a batch) that is submitted to the batch system with one command.
 
     Attributes:
         name: The unique name of the batch.
@@ -84,7 +84,7 @@ SubmitResult = SubmitAccepted | SubmitDeferred | SubmitTooLarge | SubmitRejected
 
 
 class BatchMember(NamedTuple):
-    """Identifies a member by the name of its batch and its index in the batch."""
+    """Identifies one job of a job array by the array's name and the job's index in it."""
 
     batch: str
     index_in_batch: int
@@ -96,7 +96,7 @@ PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", 
 
 
 class BatchJobStatus(NamedTuple):
-    """The status of one member, as reported by the batch system.
+    """The status of one job of a job array, as reported by the batch system.
 
     `native_state` is the batch system's own name for the state. A job in the phase `held` must be released manually,
     and a job in the phase `unschedulable` cannot start unless it is changed.
@@ -130,22 +130,22 @@ class BatchSystem(Protocol):
         ...
 
     def build_submit_command(self, batch: JobArray) -> BatchCommand[SubmitResult]:
-        """Return the command that submits a batch."""
+        """Return the command that submits a job array."""
         ...
 
     def build_status_command(self) -> BatchCommand[JobStatusResult]:
-        """Return the command that lists all of this user's pending, running and recently finished members."""
+        """Return the command that lists all of this user's pending, running and recently finished jobs."""
         ...
 
     def build_history_command(self, batches: Collection[str]) -> BatchCommand[JobStatusResult]:
-        """Return the command that lists the finished members of the named batches.
+        """Return the command that lists the finished jobs of the named job arrays.
 
         Its result is `JobStatusUnknown` if the batch system keeps no accounting history.
         """
         ...
 
     def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchCommand[bool]:
-        """Return the command that cancels a batch, or some of its members, in one request.
+        """Return the command that cancels a job array, or some of its jobs, in one request.
 
         The command's result is whether the batch system received the request. Unknown or finished jobs do not count as
         a failure.
@@ -165,5 +165,5 @@ class BatchSystem(Protocol):
         ...
 
     def describe_pending(self, row: BatchJobStatus) -> str:
-        """Return a user-facing message that explains why a member is pending."""
+        """Return a user-facing message that explains why a job has not started yet."""
         ...

@@ -1,4 +1,6 @@
-"""The script that a batch member runs on its compute node. It claims an attempt and then executes the runner.
+"""The script that each job of a job array (a member) runs on its compute node.
+
+It claims an attempt, so that no other job runs it, and then executes the runner that supervises the command.
 
     python -I -S member.py <batch directory> <index> <job ID>
 
@@ -25,7 +27,10 @@ SECRETS_TERMINATOR = b"\0\0"
 
 
 def claim_attempt(owner: str) -> bool:
-    """Try to claim the attempt in the current directory for `owner`, and return whether that succeeded."""
+    """Try to become the only job that runs the attempt in the current directory, and return whether that succeeded.
+
+    The job that first creates the file `owner` wins. The argument `owner` becomes the content of that file.
+    """
     temp_name = f"owner.{os.urandom(8).hex()}"
     with open(temp_name, "x") as file:
         file.write(owner)
@@ -76,7 +81,7 @@ def set_stdin(data: bytes) -> None:
 
 
 def main(batch: str, index: str, job: str) -> None:
-    """Claim the attempt with this index in the batch, and run it."""
+    """Run the attempt that has this index in the job array, unless another job has already started it."""
     with open(os.path.join(batch, "batch.json"), "rb") as file:
         description = json.load(file)
     directory, has_secrets = description["members"][int(index)]

@@ -91,7 +91,7 @@ def find_failed_node(rows: Sequence[BatchJobStatus], node: str) -> str:
 
 
 def attribute_external_stop(end: JobFinished, rows: Sequence[BatchJobStatus]) -> JobFinished | JobLost:
-    """Determine the cause for an attempt that was stopped by something other than its worker.
+    """Return the final state of an attempt that was stopped from outside, with the cause from the batch system.
 
     The runner cannot know who sent the signal: the job itself, a user, or the cluster preempting the job. The batch
     system's status tells them apart.
@@ -110,12 +110,15 @@ def _format_log_suffix(log_tail: str) -> str:
 
 _NOT_SUBMITTED: Final = JobActive("waiting", "not submitted yet")
 _EVALUATION_BATCH_SIZE: Final = 50
-"""The number of attempts whose verdicts are saved with one thread call and one fencing check."""
+"""The number of attempts whose inferred final states are saved together.
+
+Each such group needs one thread call, and one check that this worker has not been replaced.
+"""
 
 
 @dataclass(slots=True, eq=False)
 class TrackedAttempt:
-    """The state of an attempt as of the last poll."""
+    """What the worker knew about an attempt's job in the batch system at the last poll."""
 
     ref: AttemptRef
     directory: Path
@@ -219,7 +222,10 @@ class BatchJobPoller:
         self._unread.add(attempt)
 
     def mark_reported(self, tracked_attempts: Sequence[TrackedAttempt]) -> bool:
-        """Record the current phases as reported, and return whether any attempt has changed phase or has finished."""
+        """Note that the attempts' current phases are being reported to the worker, and return whether there is news.
+
+        There is news if an attempt has finished, or has changed phase since the previous call.
+        """
         if self._last_reported is tracked_attempts and not self._has_new_states:
             return False
         self._last_reported, self._has_new_states, is_new = tracked_attempts, False, False
@@ -261,7 +267,7 @@ class BatchJobPoller:
         return JobCounts(len(submitted), sum(state.phase == "waiting" for state in submitted))
 
     async def _refresh_status_files(self, tracked_attempts: Sequence[TrackedAttempt]) -> None:
-        """Read the status files of the given attempts, and deliver secrets to the members that request them."""
+        """Reread the status files of the given attempts, and write the secrets for any job that is waiting for them."""
         if not tracked_attempts:
             return
         event_counts = [attempt.event_count for attempt in tracked_attempts]
@@ -294,7 +300,7 @@ class BatchJobPoller:
         return bool(rows) and len(filter_pending(rows)) == len(rows)
 
     async def _evaluate(self, tracked_attempts: Sequence[TrackedAttempt]) -> Mapping[TrackedAttempt, JobStatus]:
-        """Return the status of the given attempts, after saving any new verdicts."""
+        """Determine the status of each attempt. Final states inferred from the batch system are saved to disk."""
         states: dict[TrackedAttempt, JobStatus] = {}
         inferred: dict[TrackedAttempt, JobStatus] = {}
         for attempt in tracked_attempts:
@@ -332,7 +338,10 @@ class BatchJobPoller:
     def _evaluate_external_stop(
         self, attempt: TrackedAttempt, status_files: AttemptStatusFiles, end: JobFinished
     ) -> JobStatus:
-        """Wait a limited time for the batch system to report who stopped an attempt."""
+        """Return the status of an attempt whose command was stopped by something other than its worker.
+
+        The attempt counts as running until the batch system reports the cause, or until `report_wait_s` has passed.
+        """
         now_s = asyncio.get_running_loop().time()
         since_s = attempt.missing_since_s = now_s if attempt.missing_since_s is None else attempt.missing_since_s
         rows = self._get_job_statuses(status_files, ())
@@ -376,7 +385,7 @@ class BatchJobPoller:
     def _get_job_statuses(
         self, status_files: AttemptStatusFiles, members: Collection[BatchMember]
     ) -> Sequence[BatchJobStatus]:
-        """Return the status of the job that claimed an attempt, or else of all jobs that could still claim it."""
+        """Return the batch system's status of the job that started an attempt, or else of all jobs submitted for it."""
         if status_files.owner is not None:
             self._queue.add_id(status_files.owner.member.batch, status_files.owner.batch_id)
             return [
@@ -393,7 +402,11 @@ class BatchJobPoller:
         rows: Sequence[BatchJobStatus],
         members: Collection[BatchMember],
     ) -> JobStatus:
-        """Evaluate an attempt that has no exit report and that the batch system does not list as active."""
+        """Return the status of an attempt that has reported no result, although its job is no longer listed as active.
+
+        The attempt keeps its status for `report_wait_s`, in case the result is late. After that, its final state is
+        inferred from the batch system's records.
+        """
         present = (
             JobActive("running")
             if status_files.has_started
@@ -435,7 +448,10 @@ class BatchJobPoller:
 
 
 def _close_unstarted(attempt: TrackedAttempt, end: JobFinished | JobLost) -> JobStatus:
-    """Block an attempt from starting and return `end`, or report it as running if a job has just claimed it."""
+    """Prevent any job from starting an attempt, and return its final state `end`.
+
+    If a job has just started the attempt, return the status "running" instead.
+    """
     try:
         return end if try_block_start(attempt.directory) else JobActive("running")
     except OSError as error:

@@ -55,11 +55,11 @@ class BatchQueueCache:
         self._refresh_task: asyncio.Task[None] | None = None
 
     def add_id(self, batch: str, batch_id: str) -> None:
-        """Record a job ID of the named batch."""
+        """Record that a job ID belongs to the named job array. Only jobs with recorded IDs are trusted to be ours."""
         self._ids.setdefault(batch, set()).add(batch_id)
 
     def prune_ids(self, is_open: Callable[[str], bool]) -> None:
-        """Drop the ids of the oldest finished batches, so that memory stays bounded."""
+        """Forget the job IDs of the oldest finished job arrays, so that memory stays bounded."""
         for batch in list(islice(self._ids, max(0, len(self._ids) - MAX_REMEMBERED_IDS))):
             if not is_open(batch):
                 del self._ids[batch]
@@ -75,7 +75,7 @@ class BatchQueueCache:
         return self._filter_own(batch, (row for rows in self._batches.get(batch, {}).values() for row in rows))
 
     def list_pending_batches(self) -> Collection[str]:
-        """Return the names of our batches that have pending members."""
+        """Return the names of this worker's job arrays in which some jobs have not started."""
         return [batch for batch in self._batches if filter_pending(self.get_batch_statuses(batch))]
 
     def refresh_soon(self) -> None:
@@ -84,9 +84,10 @@ class BatchQueueCache:
         )
 
     def refresh_debounced(self) -> None:
-        """Schedule a refresh for when these calls pause, but no later than `refresh_soon` would.
+        """Schedule a query of the batch system's job list for shortly after the last of a series of calls.
 
-        This keeps a burst of cancellations from using up a whole minute's query allowance.
+        Each call postpones the query, but never beyond the time that `refresh_soon` would choose. This keeps a burst of
+        cancellations from using up a whole minute's query allowance.
         """
         self._debounce_until_s = asyncio.get_running_loop().time() + self._timeouts.file_poll_s
         self.refresh_soon()
@@ -97,7 +98,7 @@ class BatchQueueCache:
             self._refresh_task = asyncio.create_task(self._refresh())
 
     async def get_history(self, batches: Collection[str]) -> Sequence[BatchJobStatus]:
-        """Return the accounting history of the members of the named batches."""
+        """Return the batch system's accounting records for the jobs of the named job arrays."""
         if unknown := [batch for batch in batches if batch not in self._history]:
             history = await self._runner.run(self._system.build_history_command(unknown))
             found: dict[str, list[BatchJobStatus]] = {batch: [] for batch in unknown}
@@ -117,7 +118,10 @@ class BatchQueueCache:
             await self._cancel(batch_id, None if unfinished <= requested else requested)
 
     async def cancel_batch(self, batch: str) -> None:
-        """Cancel a finished batch if it still has pending jobs, which can only be duplicates or requeued jobs."""
+        """Cancel a job array whose attempts have all finished, if the batch system still lists pending jobs for it.
+
+        Such jobs can only be duplicates or requeued jobs.
+        """
         for batch_id in {row.batch_id for row in filter_pending(self.get_batch_statuses(batch))}:
             await self._cancel(batch_id)
 
@@ -128,7 +132,7 @@ class BatchQueueCache:
             await asyncio.sleep(self._timeouts.fast_queue_poll_s)
 
     async def _refresh(self) -> None:
-        """Query the status of all members. If the query fails, the previous result stays in effect."""
+        """Query the batch system for the status of all jobs. On failure, the previous result stays in effect."""
         started_s = asyncio.get_running_loop().time()
         self._refresh_at_s, self._debounce_until_s = started_s + self._timeouts.queue_poll_s, float("inf")
         rows = await self._runner.run(self._system.build_status_command())

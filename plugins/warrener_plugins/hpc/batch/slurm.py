@@ -76,7 +76,7 @@ _UNSCHEDULABLE_REASONS: Final = (
 
 
 def explain_unschedulable(reason: str) -> tuple[str, str] | None:
-    """Return the problem and the fix if a job with this pending reason can never start, or else `None`."""
+    """If Slurm's reason for a pending job means that it can never start, return the problem and the fix, else None."""
     lowered = reason.lower()
     for reasons, problem, change in _UNSCHEDULABLE_REASONS:
         if any(all(part in lowered for part in pattern.split("*")) for pattern in reasons.split()):
@@ -217,7 +217,10 @@ def _format_ranges(indexes: Sequence[int]) -> str:
 
 
 def _compute_time_limit_s(job: Job, timeout_s: float) -> float:
-    """Return the maximum time for all steps of a job, including the time that its runner needs to report."""
+    """Return the time limit to request from Slurm: a job's timeout plus its checkpoint, `after` and grace periods.
+
+    A margin is added, so that the result can still be reported after a timeout.
+    """
     after_s = 0.0 if job.after is None else job.after.timeout_s or DEFAULT_AFTER_TIMEOUT_S
     checkpoint_s = 0.0 if job.checkpoint is None else job.checkpoint.grace_s
     return timeout_s + checkpoint_s + after_s + 2 * job.grace_s + _TIME_LIMIT_MARGIN_S

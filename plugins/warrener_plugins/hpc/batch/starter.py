@@ -30,7 +30,10 @@ _EXCLUSION_TTL_S: Final = 6 * 3600.0
 
 
 class NodeExclusionList:
-    """The nodes that each task should avoid. Only the most recent entries are kept, and they expire after six hours."""
+    """The compute nodes that each task should avoid, because an earlier attempt was lost there.
+
+    Only the most recent entries are kept, and they expire after six hours.
+    """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
@@ -58,7 +61,10 @@ class NodeExclusionList:
 
 
 class BatchAttemptStarter:
-    """Starts attempts and tracks which batches they belong to. `attempts` is the parent of the attempt directories."""
+    """Submits attempts to the batch system, and tracks which job arrays contain them.
+
+    `attempts` is the parent of the attempt directories.
+    """
 
     def __init__(
         self,
@@ -88,7 +94,7 @@ class BatchAttemptStarter:
         self._confirming: dict[str, asyncio.Task[StoredBatch | SubmitDeferred | SubmitRejected]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
-        """Start an attempt as described in `Target.start`.
+        """Submit an attempt to the batch system unless it is already submitted. See `Target.start` for the contract.
 
         Raises:
             FencedError: If another worker has become the active one.
@@ -139,7 +145,7 @@ class BatchAttemptStarter:
         return result
 
     async def is_fenced(self) -> bool:
-        """Return whether another worker has become the active one, in which case this one must not change anything."""
+        """Return whether a standby worker has taken over from this one, which must then not change anything."""
         return self._lease_dir is not None and await self._lease_dir.is_fenced_now()
 
     def exclude_node(self, node: str, task: TaskRef) -> None:
@@ -161,7 +167,7 @@ class BatchAttemptStarter:
         )
 
     async def recover(self) -> None:
-        """Load the batches that earlier worker processes left behind. Only the first call has an effect."""
+        """Load the job arrays that were submitted before this process started. Only the first call has an effect."""
         if not self._is_recovered:
             existing = await asyncio.to_thread(self._load_existing_batches)
             recent = await asyncio.to_thread(self._store.list_recent_ids)
@@ -175,15 +181,15 @@ class BatchAttemptStarter:
                         self._unconfirmed[stored.batch.name] = stored
 
     def get_members(self, ref: AttemptRef) -> Collection[BatchMember]:
-        """Return an attempt's batch members, including those that earlier worker processes submitted."""
+        """Return the name and index of each job array entry submitted for an attempt, even before a restart."""
         return self._members.get(ref.file_name, ())
 
     def is_open(self, batch: str) -> bool:
-        """Return whether a batch still has an attempt that has not been cleaned up."""
+        """Return whether a job array still contains an attempt that has not been cleaned up."""
         return bool(self._attempts_by_batch.get(batch))
 
     async def forget(self, ref: AttemptRef) -> Sequence[str]:
-        """Stop tracking an attempt whose files have been removed, and return the batches that are now empty."""
+        """Stop tracking an attempt whose files are gone, and return the job arrays that now have no attempts."""
         emptied = []
         await self.recover()
         for batch in {member.batch for member in self._members.pop(ref.file_name, ())}:
@@ -194,9 +200,9 @@ class BatchAttemptStarter:
         return emptied
 
     def _get_confirmation_task(self, name: str) -> asyncio.Task[StoredBatch | SubmitDeferred | SubmitRejected]:
-        """Return the task that confirms a batch left unconfirmed by an earlier worker process.
+        """Return the asyncio task that checks whether a job array from before a restart reached the batch system.
 
-        Its attempts share it.
+        The first call starts the task, and all attempts in the array wait for the same one.
         """
         if name not in self._confirming:
             self._confirming[name] = asyncio.create_task(self._confirm(self._unconfirmed[name]))

@@ -34,7 +34,7 @@ _VERDICT_BYTES = 64 * 1024
 
 
 class OwningJob(NamedTuple):
-    """The job that claimed an attempt: its batch member, its job ID, and the node that it runs on."""
+    """The batch job that started an attempt: its position in its job array, its job ID, and its compute node."""
 
     member: BatchMember
     id: str
@@ -47,7 +47,7 @@ class OwningJob(NamedTuple):
 
 
 class AttemptStatusFiles(NamedTuple):
-    """A snapshot of an attempt's files.
+    """What the status files in an attempt's directory said when they were last read.
 
     Attributes:
         end: The runner's exit report.
@@ -86,12 +86,12 @@ def read_status_files(directory: Path) -> AttemptStatusFiles:
 
 
 def read_owning_job(directory: Path) -> OwningJob | None:
-    """Return the job that claimed an attempt, or `None` if there is none or the `owner` file is damaged."""
+    """Return the batch job that started an attempt, or `None` if there is none or the `owner` file is damaged."""
     return _parse_owner(_read_owner(directory))
 
 
 def deliver_secrets(directory: Path, secrets: Mapping[str, str]) -> None:
-    """Write secrets to the request file that a member has created.
+    """Pass secrets to a job on a compute node, by writing them to the file `secrets` that the job has created.
 
     The file is never created here, so no secret reaches the disk if the member has already removed it.
     """
@@ -103,7 +103,9 @@ def deliver_secrets(directory: Path, secrets: Mapping[str, str]) -> None:
 
 
 def try_block_start(directory: Path) -> bool:
-    """Prevent jobs from claiming an attempt by creating an empty `owner` file, and return whether it is unclaimed.
+    """Prevent any job from starting an attempt. Return False if it is too late, because a job already has.
+
+    This creates an empty `owner` file, which a job would have to create in order to start the attempt.
 
     Raises:
         OSError: If the file cannot be created.
@@ -137,7 +139,10 @@ def save_verdict(directory: Path, verdict: JobFinished | JobLost) -> JobFinished
 
 
 def _read_verdict(directory: Path, report: JobFinished | None) -> JobFinished | JobLost | None:
-    """Return the saved verdict merged with the runner's exit report, or `None` if it is missing or damaged."""
+    """Return the final state that `save_verdict` saved for an attempt, or `None` if it is missing or damaged.
+
+    If the job wrote an exit report, the saved cause of its end is merged into that report.
+    """
     try:
         with open_directory(directory) as dir_fd:
             fields = json.loads(read_regular_file("verdict", _VERDICT_BYTES, dir_fd=dir_fd))
@@ -155,7 +160,10 @@ def _read_verdict(directory: Path, report: JobFinished | None) -> JobFinished | 
 
 
 def _read_owner(directory: Path) -> str:
-    """Return the content of the `owner` file, an empty string if the attempt is unclaimed, or "damaged"."""
+    """Return the content of the `owner` file, which names the job that started an attempt.
+
+    The result is an empty string if no job has started it, and "damaged" if the file was tampered with.
+    """
     # Check this first, because a job writes `owner` before it starts its runner.
     has_started = disk.has_runner(directory)
     try:
@@ -187,7 +195,7 @@ def prepare_end_event_path(directory: Path) -> Path:
 
 
 class NodeEventWatcher:
-    """Watches the event files of the attempts in a directory. Every method blocks on disk I/O."""
+    """Detects the marker files that compute nodes create when attempts start or end. All methods block on disk I/O."""
 
     def __init__(self, attempts: Path) -> None:
         self._attempts, self._directory = attempts, attempts.with_name("events")

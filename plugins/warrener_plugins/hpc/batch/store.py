@@ -57,7 +57,7 @@ class AttemptSubmission:
 
 @dataclass(frozen=True, slots=True)
 class StoredBatch:
-    """A batch as it is stored on disk.
+    """A job array as it is stored on disk.
 
     `members` holds the names of the attempt directories. `id` is `None` while the submission is unconfirmed.
     """
@@ -68,13 +68,13 @@ class StoredBatch:
 
 
 class BatchStore:
-    """Stores batches in a directory. Every method blocks on disk I/O, so call it in a thread."""
+    """Stores the descriptions and IDs of job arrays in a directory. Every method blocks, so call it in a thread."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def create(self, attempts: Sequence[AttemptSubmission]) -> StoredBatch:
-        """Flush the attempts to disk and store a new batch for them. Raises `OSError` on failure."""
+        """Store and return a new job array for the attempts, after syncing their files. Raises `OSError` on failure."""
         sync_attempt_dirs([attempt.directory for attempt in attempts])
         # The name is short and starts with a letter, so that every batch system accepts it.
         name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
@@ -111,9 +111,9 @@ class BatchStore:
             return ()
 
     def find_started_id(self, name: str) -> str | None:
-        """Return a batch's job ID if one of its jobs has claimed an attempt.
+        """Return the batch system's ID of a job array, as recorded by any of its jobs that has started.
 
-        `None` does not mean it was not submitted.
+        Return `None` if none has started. The array may have been submitted nevertheless.
         """
         with contextlib.suppress(*_CORRUPTION_ERRORS), open_directory(self._directory / name) as dir_fd:
             for attempt, _ in _read_description(dir_fd)["members"][:MAX_BATCH_SIZE]:
@@ -123,7 +123,10 @@ class BatchStore:
         return None
 
     def record_submitted(self, name: str, number: str) -> None:
-        """Save a batch's job ID. If that fails, the next worker process searches for the batch again."""
+        """Save the ID that the batch system gave a job array.
+
+        If that fails, the next worker process searches the batch system for the array by its name.
+        """
         try:
             with open_directory(self._directory / name) as dir_fd:
                 write_atomically(dir_fd, "submitted", number.encode(), sync=True)
@@ -145,7 +148,10 @@ class BatchStore:
         return [(name, number) for name, _, number in pairs]
 
     def remove(self, name: str) -> None:
-        """Remove a batch, and also leftovers of earlier removals, because NFS keeps a file while a node has it open."""
+        """Delete the directory of a job array, and any leftovers of earlier deletions.
+
+        Leftovers occur because NFS keeps a file while a compute node has it open.
+        """
         try:
             move_to_trash(self._directory, name)
             empty_trash(self._directory, lambda: None)

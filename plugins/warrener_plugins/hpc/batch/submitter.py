@@ -90,7 +90,7 @@ class _PendingBatch:
 
 
 class BatchSubmitter:
-    """Submits attempts in batches. `confirm` resolves batches that an earlier worker process left unconfirmed."""
+    """Collects attempts with equal resource requests, and submits them to the batch system as job arrays."""
 
     def __init__(
         self,
@@ -142,7 +142,7 @@ class BatchSubmitter:
         return await future
 
     async def confirm(self, stored: StoredBatch) -> StoredBatch | SubmitDeferred | SubmitRejected:
-        """Determine whether an unconfirmed batch was submitted, and submit it if it was not."""
+        """Check whether a job array with an unconfirmed submission reached the batch system, and submit it if not."""
         while (accepted := await self._find_started(stored.batch.name)) is None:
             try:
                 async with asyncio.timeout(self._timeouts.confirm_poll_s):
@@ -157,7 +157,7 @@ class BatchSubmitter:
         return await self._record_accepted(stored, accepted)
 
     async def _submit_all(self) -> None:
-        """Submit each group of pending attempts when its window ends or it fills a batch."""
+        """Submit each group of waiting attempts as a job array, once it is full or has waited long enough for more."""
         while self._pending:
             resource_options, pending = min(self._pending.items(), key=lambda item: self._get_due_time_s(item[1]))
             remaining_s = self._get_due_time_s(pending) - asyncio.get_running_loop().time()
@@ -207,7 +207,11 @@ class BatchSubmitter:
             future.set_result(result)
 
     def _start_backoff(self, result: SubmitDeferred) -> None:
-        """Pause submissions until a tenth of our jobs have left, or for a delay that doubles with each deferral."""
+        """Pause submissions after the batch system has temporarily refused one.
+
+        The pause ends when a tenth of this worker's jobs have left the batch system, or after a delay that doubles with
+        each refusal.
+        """
         if result is self._deferral:
             return
         self._backoff_s = min(_MAX_BACKOFF_S, max(self._timeouts.resubmit_delay_s, 2 * self._backoff_s))
@@ -225,7 +229,11 @@ class BatchSubmitter:
     async def _submit_until_resolved(
         self, stored: StoredBatch, *, unconfirmed: bool
     ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
-        """Submit a batch, searching for it and resubmitting it until the outcome is certain."""
+        """Submit a job array, and return it with its job ID, or return the reason why it was refused.
+
+        If a submission has an unknown outcome, the array is looked for in the batch system and resubmitted if it is not
+        there. With `unconfirmed`, this starts with the search.
+        """
         name, command = stored.batch.name, self._system.build_submit_command(stored.batch)
         result: SubmitResult = SubmitUnconfirmed("the worker exited during the submission")
         if not unconfirmed:
@@ -248,7 +256,11 @@ class BatchSubmitter:
         return None if number is None else SubmitAccepted(number)
 
     async def _find_submitted(self, name: str) -> SubmitAccepted | None:
-        """Search for a batch by its started jobs and by name, until two successful queries in a row do not list it."""
+        """Look for a job array whose submission had an unknown outcome. Return its job ID, or None if it never arrived.
+
+        The array is found through a job that has started, or by its name. It counts as absent once two successful
+        queries in a row do not list it.
+        """
         clean_polls = 0
         while clean_polls < _REQUIRED_CLEAN_POLLS:
             await asyncio.sleep(self._timeouts.confirm_poll_s)

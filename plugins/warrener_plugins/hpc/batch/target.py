@@ -170,7 +170,9 @@ class BatchTarget:
         self._queue.prune_ids(self._starter.is_open)
 
     async def _cancel_removed(self) -> None:
-        """Cancel the pending jobs of removed batches. They reappear when a controller forgets that they had finished.
+        """Cancel the pending jobs of job arrays whose directories have already been deleted.
+
+        Such jobs reappear when the batch system's controller forgets that they had finished.
 
         Running members are left alone, because someone else may have removed the batch directory.
         """
@@ -182,7 +184,7 @@ class BatchTarget:
             )
 
     async def _cancel_stopped(self, now_s: float) -> None:
-        """Cancel the jobs of stopped attempts that are still pending, or whose runners have not stopped in time."""
+        """Cancel the batch jobs of attempts that were told to stop, if they are still pending or are overdue."""
         if rows := [
             row for attempt in self._poller.list_tracked() for row in self._find_jobs_to_cancel(attempt, now_s)
         ]:

@@ -90,7 +90,7 @@ error message.
 
 
 class HelperArchive(NamedTuple):
-    """The helper as a tar archive, with the archive's digest and the digest of each module by path."""
+    """The code to upload to an SSH host, as a tar archive, with its digest and the digest of each module by path."""
 
     tar: bytes
     digest: str
@@ -99,7 +99,7 @@ class HelperArchive(NamedTuple):
 
 @cache
 def build_helper_archive() -> HelperArchive:
-    """Build the archive of the helper's modules."""
+    """Build the tar archive of the Python modules that the helper process on an SSH host needs."""
     buffer, modules = io.BytesIO(), {}
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for package, patterns in _SHIPPED_MODULES.items():

@@ -57,7 +57,10 @@ def translate_protocol_errors() -> Iterator[None]:
 
 
 class RpcChannel:
-    """A connection to a remote helper. Call `handshake` first. The `close` callback must close the streams."""
+    """An RPC connection to a Warrener helper process on another host.
+
+    Call `handshake` first. The `close` callback must close the streams.
+    """
 
     def __init__(self, reader: StreamReaderLike, writer: StreamWriterLike, close: Callable[[], object]) -> None:
         self._reader, self._writer, self._close = reader, writer, close
@@ -69,7 +72,7 @@ class RpcChannel:
         """The number of bytes that the host printed before the helper started."""
 
     async def handshake(self, options: Mapping[str, Any]) -> None:
-        """Start the helper, uploading it if necessary. Raises `UnavailableError` with the reason on failure."""
+        """Start the remote helper process, uploading its code if needed. Raises `UnavailableError` on failure."""
         archive, digest, modules = build_helper_archive()
         try:
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT_S):

@@ -35,7 +35,7 @@ def encode_frame(payload: object) -> bytes:
 
 
 def encode_job(job: Job) -> dict[str, Any]:
-    """Convert a job to JSON-compatible data. The lease is omitted, because remote jobs have none."""
+    """Convert a job to JSON-compatible data. `lease_until_s` is omitted, because remote jobs have no lease."""
     payload = {field.name: getattr(job, field.name) for field in fields(Job) if field.name != "lease_until_s"}
     return (
         payload

@@ -55,7 +55,7 @@ _RECEIVED_BYTES_ADAPTER = TypeAdapter(dict[str, NonNegativeInt])
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _CHUNK_BYTES = 1024 * 1024
 _MAX_TRANSFER_ROUNDS = 3
-"""The maximum number of transfer rounds. A cached file, or a partial file from before a restart, may be damaged."""
+"""How often a file's transfer is tried. A cached file, or a partial file from before a restart, may be damaged."""
 _MAX_BACKOFF_S = 20.0
 
 
@@ -70,7 +70,8 @@ class SshCrossSiteStager(CrossSiteStager):
         self._sites = {name: RemoteSiteClient(name, url, settings) for name, url in settings.site_urls.items()}
         self._registry = CrossSiteJobRegistry(site.cross_site_dir / worker, self._sites)
         self._committing: set[AttemptRef] = set()
-        """The attempts whose outputs may have been committed at the run's site, without a confirmation yet."""
+        """The attempts whose outputs may already be in the run directory at the other site, without confirmation.
+        """
         self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._threads = ThreadPoolExecutor(2 * MAX_CONCURRENT_CHUNKS, "cross-site")
         """A dedicated pool, because one file may take hours and other jobs need the shared threads."""
@@ -240,7 +241,10 @@ class SshCrossSiteStager(CrossSiteStager):
 async def _transfer_concurrently(
     files: Collection[JobFile], transfer: Callable[[JobFile], Awaitable[None]], rounds: int
 ) -> None:
-    """Transfer files concurrently, because each one waits for the other site. The first error is raised."""
+    """Call `transfer` for several files concurrently, and raise the first error.
+
+    `rounds` counts how often the caller has tried to transfer its missing files. Too many tries raise `OSError`.
+    """
     remaining = iter(files)
     if rounds > _MAX_TRANSFER_ROUNDS:
         raise OSError(f"{next(remaining).name} was corrupted or modified during the transfer")

@@ -32,5 +32,5 @@ class HostInspector:
         return await LocalCommandRunner().run(BatchCommand(argv, lambda result: result, timeout_s=timeout_s))
 
     async def read_active_record(self, worker: str) -> Any:
-        """Return the failover record of the active worker with this name."""
+        """Return the record that says which of the worker processes with this name currently monitors the jobs."""
         return await FailoverLeaseDirectory(self._root / "failover" / worker).read_active_record("")

@@ -43,7 +43,10 @@ _WRITE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK |
 
 
 class JobFileCache:
-    """One worker's access to the file cache. All methods block on disk I/O, and raise errors like `RemoteFileStore`."""
+    """A cache of job input and output files on a remote host, keyed by SHA-256 digest, as one worker uses it.
+
+    All methods block on disk I/O, and raise errors like `RemoteFileStore`.
+    """
 
     def __init__(self, cache: Path, worker: str, max_bytes: int) -> None:
         self._cache, self._worker, self._max_bytes = cache, worker, max_bytes
@@ -133,11 +136,11 @@ class JobFileCache:
         return files
 
     def release(self, attempt: Path) -> None:
-        """Release the disk space reserved for an attempt whose files are not coming for now."""
+        """Cancel the disk space reservation for an attempt's input files, for when their transfer is interrupted."""
         self._reserved.pop(attempt, None)
 
     def remove(self, attempt: Path) -> None:
-        """Remove an attempt's private directory, which also unpins its cached files."""
+        """Remove an attempt's private directory. The cached files that it used can then be evicted."""
         if attempt in self._reserved:
             with suppress(OSError), _lock_attempt_dir(attempt):
                 pass

@@ -53,7 +53,7 @@ def main(options: dict[str, Any]) -> None:
 
 
 class RunDirectoryHandler:
-    """Handles the helper's requests. Each public method is one RPC method."""
+    """Serves a site's run directories to jobs that run at other sites. Each public method is one RPC method."""
 
     def __init__(self, site: SiteLayout) -> None:
         self._site = site
@@ -73,7 +73,7 @@ class RunDirectoryHandler:
         return await asyncio.get_running_loop().run_in_executor(self._probe_pool, self._read_site_dir_id)
 
     async def step(self, name: str, ref: list[Any], project: str, args: list[Any]) -> Any:
-        """Call the named method of `_AttemptFileOperations` for an attempt."""
+        """Run the file operation `name`, such as `read` or `commit`, for an attempt. See `_AttemptFileOperations`."""
         steps = _AttemptFileOperations(self._site, codec.decode_ref(ref), project, self._digests)
         try:
             return await asyncio.to_thread(getattr(steps, name), *args)
@@ -96,14 +96,20 @@ class RunDirectoryHandler:
 
 
 class _AttemptFileOperations:
-    """The file operations of one attempt, in the order in which they are called. All of them block on disk I/O."""
+    """Reads the inputs and stores the outputs of one attempt that runs at another site.
+
+    The methods are listed in the order in which they are called. All of them block on disk I/O.
+    """
 
     def __init__(self, site: SiteLayout, ref: AttemptRef, project: str, digests: dict[StatSignature, str]) -> None:
         self._work_dir, self._run_dir = AttemptWorkDirectory(site.work_dir, ref), site.get_run_dir(ref.run, project)
         self._site, self._digests = site, digests
 
     def prepare(self, names: list[str], iteration: int) -> list[JobFile]:
-        """Fence the task's earlier attempts, and return this attempt's inputs with their digests."""
+        """Create the attempt's private directory, and return its input files with their digests.
+
+        This also prevents the task's earlier attempts from storing their outputs.
+        """
         if not os.path.lexists(self._work_dir.directory / "lock"):
             self._work_dir.prepare(self._run_dir, iteration)
             (self._work_dir.directory / "lock").touch(0o600)
@@ -192,7 +198,9 @@ class _AttemptFileOperations:
 
     @contextmanager
     def _lock_work_dir(self) -> Iterator[int]:
-        """Lock the attempt's directory and yield its descriptor, waiting for any step from before a disconnect.
+        """Lock the attempt's directory and yield its descriptor.
+
+        This waits for any operation that is still running from before a disconnect.
 
         Raises:
             TaskFailedError: If a later attempt has fenced this one.

@@ -37,7 +37,7 @@ from warrener_plugins.hpc.remote.ssh import build_url_connector
 log = structlog.get_logger(__name__)
 
 _RECONNECT_DELAY_S = 1.0
-"""How long a failed login applies to all jobs. Otherwise each of thousands of waiting jobs would try its own."""
+"""How long after a failed login all jobs get the same error, instead of thousands each trying to log in again."""
 MAX_CONCURRENT_CHUNKS = 8
 PROBE_INTERVAL_S = 20.0
 _CHECK_TIMEOUT_S = 25.0
@@ -46,7 +46,7 @@ _MAX_ERROR_CHARS = 1_000
 
 
 class CrossSiteJob(NamedTuple):
-    """A cross-site attempt, with the project and the site of its run."""
+    """An attempt that runs at another site than its run directory, with its run's project and site."""
 
     ref: AttemptRef
     project: str
@@ -54,7 +54,7 @@ class CrossSiteJob(NamedTuple):
 
 
 class RemoteSiteClient:
-    """Calls the `run_dir_server` helper at another site.
+    """Accesses the run directories of another site over SSH, by calling the `run_dir_server` helper there.
 
     All methods may raise `UnavailableError`, `TaskFailedError` and `OSError`.
     """
@@ -110,7 +110,10 @@ class RemoteSiteClient:
         return await self._call("step", name=name, ref=job.ref, project=job.project, args=args)
 
     async def _call(self, method: str, **params: Any) -> Any:
-        """Call a helper method. It may take hours, as long as periodic probes show that the site can read its disk."""
+        """Call an RPC method at the other site, and return its result.
+
+        The call may take hours. It is abandoned only if the site stops answering periodic liveness checks.
+        """
         channel = await self._get_channel()
         call_task = asyncio.create_task(channel.call(method, **params))
         try:
@@ -157,7 +160,7 @@ _MAX_BACKOFF_S = 20.0
 
 
 class CrossSiteJobRegistry:
-    """Records a worker's cross-site jobs in a directory at its own site."""
+    """Records on disk which jobs still have a private directory at another site, so that it is eventually removed."""
 
     def __init__(self, directory: Path, sites: Mapping[str, RemoteSiteClient]) -> None:
         self._directory, self._sites = directory, sites
@@ -173,7 +176,7 @@ class CrossSiteJobRegistry:
                     self.jobs[ref] = CrossSiteJob(ref, found[4], found[5])
 
     async def add(self, job: CrossSiteJob) -> None:
-        """Register a job before anything is done for it. If the disk is full, it is registered only in memory."""
+        """Record a job before any of its files are transferred. If the disk is full, it is recorded only in memory."""
         self.jobs[job.ref] = job
         with suppress(OSError):
             await asyncio.to_thread(self._write, job)

@@ -63,7 +63,10 @@ _MAX_PROGRESS_CHARS = 4_000
 
 
 class RemoteTarget:
-    """A `Target`, `RemoteFileStore` and `FailoverStore` that forwards every call to a remote helper."""
+    """Runs jobs on another host, by forwarding every call to a helper process there.
+
+    It implements `Target`, `RemoteFileStore` and `FailoverStore`.
+    """
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:
         self._connect, self._rng = connect, rng
@@ -191,9 +194,9 @@ class RemoteTarget:
             self._channel.close()
 
     async def _call_fenced(self, method: str, **payload: Any) -> Any:
-        """Call a method that modifies files, and block forever if another worker has become the active one.
+        """Call a remote method that modifies files. If a standby worker has taken over from this one, never return.
 
-        In that case this worker soon notices that it has been fenced, and shuts down.
+        In that case this worker soon notices that it has been replaced, and shuts down.
         """
         try:
             return await self._call_with_retry(method, **payload)

@@ -51,7 +51,7 @@ def main(options: dict[str, Any]) -> None:
 
 
 class _TargetHandler:
-    """Handles the helper's requests. Each public method is one RPC method."""
+    """Starts, polls and stops jobs on this host for a remote worker. Each public method is one RPC method."""
 
     def __init__(
         self, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
@@ -65,7 +65,7 @@ class _TargetHandler:
         return await self._lease_dir.acquire(token)
 
     async def set_lease_token(self, token: int) -> None:
-        """Restore the fencing token that the worker acquired over an earlier channel."""
+        """After a reconnect, restore the number (fencing token) that marks the calling worker as the active one."""
         self._lease_dir.token = token
 
     async def write_active_record(self, payload: str) -> Any:
@@ -86,7 +86,9 @@ class _TargetHandler:
         await self._target.kill(JobHandle(codec.decode_ref(ref), ""), reason)
 
     async def list_jobs(self, after: str) -> Any:
-        """Return one page of the jobs whose directory names sort after `after`. Paging is needed for long metadata.
+        """Return one page of the jobs on this host: the next ones whose directory names sort after `after`.
+
+        The list is split into pages because each job's metadata can be long.
 
         An offset would not be safe: other workers may remove their directories in the meantime, and a job that is
         skipped would run twice.
@@ -142,7 +144,7 @@ class _TargetHandler:
         return b64encode(await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)).decode()
 
     async def _apply_fenced(self, change: Callable[..., Any], directory: str, *args: Any) -> Any:
-        """Run a file operation, unless another worker has become the active one."""
+        """Run a file operation in a thread. Raise `FencedError` instead if a standby worker has replaced the caller."""
         await asyncio.to_thread(self._lease_dir.raise_if_fenced)
         return await asyncio.to_thread(change, Path(directory), *args)
 

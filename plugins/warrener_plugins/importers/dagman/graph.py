@@ -36,7 +36,10 @@ JOIN_NODE_THRESHOLD = 10_000
 
 @dataclass(slots=True)
 class GraphNode:
-    """A node of the flattened graph. `name` and `scope` start with the enclosing splices, as in `outer+inner+`."""
+    """A DAGMan node in the single graph that results from inlining all splices (DAGs included in other DAGs).
+
+    `name` and `scope` start with the names of the enclosing splices, as in `outer+inner+`.
+    """
 
     name: str
     scope: str
@@ -62,7 +65,9 @@ class GraphNode:
         return None if self.node.noop else self.node.dag
 
     def get_initial_macro(self, name: str) -> str | None:
-        """Return the value that a macro has before the first line of the node's submit description.
+        """Return the value that an HTCondor macro has for this node from the built-in macros and the DAG's VARS lines.
+
+        This is its value before the first line of the node's submit description.
 
         Raises:
             ValueError: If the expanded value is too long.
@@ -74,7 +79,11 @@ class GraphNode:
         )
 
     def override_options(self, options: dict[str, NodeOption]) -> None:
-        """Apply commands from an outer DAG to this node only, because its own DAG may be spliced in several times."""
+        """Replace this node's options, such as RETRY or PRIORITY, with values that an enclosing DAG file sets for it.
+
+        The node gets a private copy of its DAG's options, because the same DAG file may be included (spliced) several
+        times, and the other copies of the node must not change.
+        """
         global_options = {
             key: option for key, option in self.dag.node_options.get(ALL_NODES, {}).items() if key not in options
         }
@@ -82,7 +91,7 @@ class GraphNode:
         self.dag = replace(self.dag, node_options={ALL_NODES: global_options, self.node.name: node_options})
 
     def get_retries(self) -> tuple[SourceLocation, RetryRule] | None:
-        """Return the line that sets the node's retry rule, and the rule."""
+        """Return the node's RETRY setting with its source line, or None. A rescue file takes precedence."""
         return self.remaining_retries or self.dag.get_option(self.node, "RETRY", RetryRule)
 
 
@@ -96,7 +105,7 @@ class DagGraph:
 
 
 def qualify_category(scope: str, name: str) -> str:
-    """Return the qualified name of a category. A name that starts with `+` is global across splices."""
+    """Prefix a DAGMan category name with the names of its enclosing splices, unless a leading `+` makes it global."""
     return name if name.startswith("+") else f"{scope}{name}"
 
 
@@ -123,7 +132,10 @@ class _GraphTooLargeError(Exception):
 
 @dataclass(slots=True)
 class _Subgraph:
-    """The node indexes of a splice: its root nodes (`first`), its leaf nodes (`last`) and its pins."""
+    """The nodes through which a spliced-in DAG connects to other nodes, by index.
+
+    These are its root nodes (`first`), its leaf nodes (`last`), and the nodes that PIN_IN and PIN_OUT name (`pins`).
+    """
 
     first: list[int]
     last: list[int]
@@ -207,7 +219,10 @@ class _GraphBuilder:
     def _add_dependencies(
         self, parents: list[int], children: list[int], line: SourceLocation, *, weak: bool = False
     ) -> None:
-        """Make each child depend on each parent. A strong edge overrides a weak edge between the same nodes."""
+        """Make each child node depend on each parent node.
+
+        A weak dependency is satisfied even if the parent fails. A normal one between the same nodes overrides it.
+        """
         if len(parents) * len(children) > JOIN_NODE_THRESHOLD and min(len(parents), len(children)) > 1:
             join_node = [len(self.graph.nodes)]
             dag = self.graph.nodes[parents[0]].dag
@@ -232,7 +247,10 @@ class _GraphBuilder:
     def _connect_splices(
         self, line: SourceLocation, names: tuple[str, str], dag: Dag, parts: dict[str, _Subgraph]
     ) -> None:
-        """Make each PIN_IN node of the second splice depend on the first splice's PIN_OUT with the same number."""
+        """Apply a CONNECT command, which links two spliced-in DAGs through their numbered pins.
+
+        Each PIN_IN node of the second DAG comes to depend on the first DAG's PIN_OUT nodes with the same number.
+        """
         for name in names:
             if name not in dag.splices:
                 self._report.add_problem(line, f"there is no splice '{format_name(name)}'", name, dag.splices)
@@ -255,7 +273,7 @@ class _GraphBuilder:
     # ── Node options and limits ─────────────────────────────────────────────────────────────────────────────────
 
     def _validate_node_names(self, dag: Dag, scope: str) -> None:
-        """Report commands that refer to unknown nodes, and apply commands that refer to a `splice+node`."""
+        """Report the DAG commands that name an unknown node, and apply those that name a node inside a splice."""
         for name, options in dag.node_options.items():
             if name in dag.nodes or name == ALL_NODES:
                 continue
@@ -276,7 +294,7 @@ class _GraphBuilder:
                         self._report.add_problem(line, f"'{format_name(name)}' is not a node", name, dag.nodes)
 
     def _add_limits(self, dag: Dag, scope: str) -> None:
-        """Add the category limits of a DAG. Outer DAGs are processed later, so their limits take precedence."""
+        """Add a DAG's MAXJOBS limits to the graph. Outer DAGs are processed later, so their limits take precedence."""
         for name, limit in dag.limits.items():
             self.graph.limits[qualify_category(scope, name)] = limit
 

@@ -57,14 +57,14 @@ _COUNT_RESOURCES = {"request_cpus": "cpus", "request_gpus": "gpus"}
 
 @dataclass(frozen=True, slots=True)
 class JobBuilder:
-    """Builds the job of one node."""
+    """Builds the Warrener `job` section for one DAGMan node from its HTCondor submit description."""
 
     graph_node: GraphNode
     description: SubmitDescription
     report: ImportReport
 
     def find_unsupported_universe(self) -> tuple[SourceLocation, str] | None:
-        """Return the source line and the reason if the job's universe is not supported, and otherwise None."""
+        """Return the source line and a reason if the job's HTCondor `universe` (type of execution) is unsupported."""
         universe, line = self._get_value("universe"), self._get_location("universe")
         if universe.lower() == "standard":
             self.report.set_status(
@@ -96,7 +96,10 @@ class JobBuilder:
         return job
 
     def _get_location(self, name: str) -> SourceLocation:
-        """Return the line that sets a submit command. The description overrides VARS, except for VARS APPEND."""
+        """Return the source line that gives a submit command, such as `executable`, its final value.
+
+        A line in the submit description overrides a VARS line in the DAG file, unless that has APPEND.
+        """
         variable = self.graph_node.dag.get_option(self.graph_node.node, f"VARS {name}", NodeVariable)
         own = self.description.values.get(name)
         if variable and (variable[1].appended or own is None):
@@ -121,7 +124,11 @@ class JobBuilder:
         return _resolve_status_macros(value.strip(), self.graph_node, line, self.report)
 
     def _lookup_macro(self, name: str) -> str | None:
-        """Return the last definition of a macro, in the order: built-in, VARS, submit description, VARS APPEND."""
+        """Return the unexpanded value of an HTCondor macro for this node, or None if it is undefined.
+
+        The sources, from lowest to highest precedence, are built-in macros, VARS, the submit description and VARS
+        APPEND.
+        """
         value = self.description.get_macro(name, self.graph_node.get_initial_macro)
         variable = self.graph_node.dag.get_variable(self.graph_node.node, name)
         return expand_self_references(name, variable.value, value) if variable and variable.appended else value
@@ -174,7 +181,7 @@ class JobBuilder:
 
 
 def build_script(script: NodeScript, graph_node: GraphNode, line: SourceLocation, report: ImportReport) -> str:
-    """Return the shell script that runs a PRE or POST script."""
+    """Return the shell script that runs a DAGMan node's PRE or POST script, with macros such as `$JOB` replaced."""
     retries = graph_node.get_retries()
     has_pre = graph_node.dag.get_option(graph_node.node, "PRE", NodeScript) is not None
     known = {
@@ -224,7 +231,10 @@ def to_shell_exit_code(code: int) -> int:
 
 
 def _build_preamble(directory: str) -> str:
-    """Return the first lines of a script. They select /bin/sh, because the scripts handle exit codes themselves."""
+    """Return the first lines of a generated script, which select /bin/sh and change to `directory`.
+
+    The default shell would exit on errors, but these scripts handle exit codes themselves.
+    """
     return f"{POSIX_SHEBANG}cd {_quote_dag_path(directory)} || exit"
 
 
@@ -249,7 +259,7 @@ _NO_EXIT_CODE_REASON = "an imported sub-DAG node has no exit code"
 
 
 def build_sub_workflow_task(workflow: str) -> dict[str, Json]:
-    """Return the task fields that run the given entry of `workflows`."""
+    """Return the fields of a task that runs the named sub-workflow, and passes the DAG's directory on to it."""
     return {"workflow": workflow, "params": {"source_dir": "{{ params.source_dir }}"}}
 
 
@@ -280,7 +290,7 @@ def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Jso
 
 
 def report_sub_dag_limits(graph_node: GraphNode, report: ImportReport) -> None:
-    """Report the node options that cannot be fully translated because the node runs a sub-DAG."""
+    """Note in the import report which options of a SUBDAG node, such as ABORT-DAG-ON, cannot be fully translated."""
     dag, node = graph_node.dag, graph_node.node
     if abort := dag.get_option(node, "ABORT", AbortRule):
         if 0 in (abort[1].exit, abort[1].return_code):

@@ -110,7 +110,7 @@ def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[Sta
 
 
 def _find_block_terminator(rest: str) -> tuple[str, str] | None:
-    """Return the name before an inline description and the description's terminator, or None if there is none."""
+    """If a DAG command opens an inline submit description, return the name before it and its closing text."""
     tokens = rest.split(maxsplit=2)
     if len(tokens) < 2:  # noqa: PLR2004 - a name and the start of its description
         return None
@@ -120,7 +120,10 @@ def _find_block_terminator(rest: str) -> tuple[str, str] | None:
 
 
 def _read_block(lines: Iterator[tuple[SourceLocation, str]], end: str) -> tuple[DescriptionBlock, str | None]:
-    """Return the lines of an inline description, and the text after its terminator (None if that is missing)."""
+    """Read an inline submit description up to the closing text `end`. Return its lines, and the text after `end`.
+
+    That text is None if the description is never closed.
+    """
     found: list[tuple[SourceLocation, str]] = []
     for line, text in lines:
         if text == end or text.startswith(f"{end} "):
@@ -189,7 +192,10 @@ class DagNode:
 
 
 class NodeOption(NamedTuple):
-    """An option set for one node or for ALL_NODES. The option with the higher `sequence` takes precedence."""
+    """The value that a DAG command such as RETRY sets for one node or for ALL_NODES.
+
+    If both set it, the one with the higher `sequence`, which came later, takes precedence.
+    """
 
     sequence: int
     line: SourceLocation
@@ -208,7 +214,7 @@ class DagEdge:
 
 @dataclass(slots=True)
 class Splice:
-    """A DAG that is spliced into another DAG under a name."""
+    """A DAG whose nodes are included in another DAG by a SPLICE command."""
 
     line: SourceLocation
     dag: Dag
@@ -249,7 +255,7 @@ class Dag:
         return (last.line, last.value) if last and isinstance(last.value, value_type) else None
 
     def get_variable(self, node: DagNode, name: str) -> NodeVariable | None:
-        """Return a variable of a node. `name` must be in lower case."""
+        """Return the variable that a VARS line sets for a node, or None. `name` must be in lower case."""
         option = self.get_option(node, f"VARS {name}", NodeVariable)
         return option[1] if option else None
 

@@ -123,12 +123,12 @@ def find_unsupported_macro(text: str) -> str:
 
 
 def is_constant(text: str) -> bool:
-    """Return whether `text` is free of placeholders for run-time values."""
+    """Return whether a value from a submit description is fully known at import time, with no run-time macros."""
     return not _PLACEHOLDER_PATTERN.search(text)
 
 
 def quote_with_placeholders(text: str) -> str:
-    """Quote a string as a single shell argument, and replace its placeholders with shell expansions."""
+    """Quote a string as a single shell argument, in which run-time macros such as `$(RETRY)` become shell variables."""
     parts = [
         _PLACEHOLDER_EXPANSIONS.get(part) or shlex.quote(part) for part in _PLACEHOLDER_PATTERN.split(text) if part
     ]
@@ -149,7 +149,7 @@ class ConditionalStack:
         """For each open `if`: whether its enclosing block is active, and whether one of its branches was taken."""
 
     def handle_keyword(self, keyword: str, condition: str, lookup: MacroLookup) -> None:
-        """Process one of the `CONDITIONAL_KEYWORDS`.
+        """Process an `if`, `elif`, `else` or `endif` line, and update whether the following lines are active.
 
         Raises:
             ValueError: If there is no matching `if`, or if the condition cannot be evaluated. A branch with such a
@@ -341,7 +341,7 @@ def parse_environment(text: str) -> dict[str, str]:
 
 
 def _strip_double_quotes(text: str) -> str | None:
-    """Return the text inside double quotes, with doubled quotes unescaped, or None for the old syntax."""
+    """Return the text inside a value's enclosing double quotes, with `""` unescaped, or None if it is not quoted."""
     if len(text) < 2 or not (text.startswith('"') and text.endswith('"')):  # noqa: PLR2004 - two quotes
         return None
     return text[1:-1].replace('""', '"')

@@ -77,7 +77,7 @@ _DEFAULT_RETRY_CAUSES = ("exit", "error", "timeout", "stage", "env")
 
 @dataclass
 class DagTranslator:
-    """Translates the DAGs of one import."""
+    """Translates a DAGMan DAG and its sub-DAGs to Warrener workflow definitions."""
 
     directory: ConfinedDirectory
     report: ImportReport
@@ -95,7 +95,7 @@ class DagTranslator:
         return self._add_directory_param(_TaskBuilder(self, graph).build_definition())
 
     def translate_sub_dag(self, dag: Dag) -> str:
-        """Return the name of a sub-DAG in `workflows`, and translate the sub-DAG on first use."""
+        """Translate a sub-DAG to a sub-workflow unless that is already done, and return the sub-workflow's name."""
         if id(dag) not in self._names:
             definition = _TaskBuilder(self, build_graph(dag, self.report)).build_definition()
             for task in definition["tasks"].values():
@@ -119,7 +119,7 @@ class DagTranslator:
         return {"params": {"source_dir": directory}, **definition}
 
     def charge_script_bytes(self, *scripts: str) -> None:
-        """Count the size of generated scripts. Raise `InvalidWorkflowError` if the workflow becomes too large."""
+        """Add generated shell scripts to the workflow's size. Raise `InvalidWorkflowError` if it becomes too large."""
         self._bytes_left -= sum(map(len, scripts))
         if self._bytes_left < 0:
             raise InvalidWorkflowError(
@@ -163,7 +163,7 @@ class DagTranslator:
 
 
 class _TaskBuilder:
-    """Builds the tasks of one graph."""
+    """Builds a Warrener task for each node of one flattened DAGMan DAG."""
 
     def __init__(self, translator: DagTranslator, graph: DagGraph) -> None:
         self._translator, self._graph = translator, graph
@@ -238,7 +238,10 @@ class _TaskBuilder:
     def _add_retry(
         self, line: SourceLocation, retries: RetryRule, graph_node: GraphNode, task: dict[str, Json]
     ) -> None:
-        """Add the retry policy. DAGMan retries a node if any of its parts fails, so `on` includes the scripts."""
+        """Translate a node's RETRY command to the task's `retry` field.
+
+        As in DAGMan, a failure of the node's PRE or POST script also causes a retry.
+        """
         count = min(retries.times, MAX_RETRIES)
         if count < retries.times:
             self._report.set_status(line, ImportStatus.PARTIAL, f"retries are limited to {MAX_RETRIES}")

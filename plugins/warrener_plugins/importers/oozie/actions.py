@@ -24,7 +24,7 @@ class UnsupportedActionError(Exception):
 
 @dataclass(slots=True)
 class ActionReader:
-    """Reads the body of an action, such as `<shell>`, and translates its values to templates.
+    """Reads the XML element of an Oozie action, such as `<shell>`, and translates its values to Warrener templates.
 
     Its methods raise `UntranslatableError` if an expression cannot be translated.
     """
@@ -90,7 +90,7 @@ def iter_properties(configuration: XmlElement | None) -> Iterator[tuple[str, str
 
 Argv = list[str]
 STDIN_MARKER = "\0"
-"""Precedes a final argument that is piped to the command's standard input instead."""
+"""A marker in an argument list. The argument after it is piped to the command's standard input instead."""
 
 
 class Operand(str):
@@ -173,7 +173,7 @@ def _translate_distcp(action: ActionReader) -> Iterator[Argv]:
 
 
 def _translate_map_reduce(action: ActionReader) -> Iterator[Argv]:
-    """Translate a streaming job. A map-reduce job that is defined by Java classes has no equivalent command."""
+    """Yield the command for a Hadoop Streaming action. Any other map-reduce action raises `UnsupportedActionError`."""
     streaming = action.get_child("streaming")
     if streaming is None:
         raise UnsupportedActionError(
@@ -316,7 +316,10 @@ exit $code
 
 @dataclass(frozen=True, slots=True)
 class ActionJobBuilder:
-    """Builds the job of one action. `subdir` is the workflow's directory, relative to the import directory."""
+    """Builds the Warrener `job` section for one Oozie action.
+
+    `subdir` is the workflow's directory, relative to the import directory.
+    """
 
     reader: ActionReader
     report: ImportReport
@@ -353,7 +356,7 @@ class ActionJobBuilder:
         return script.build_job()
 
     def _report_files(self) -> None:
-        """Report the files and archives that Oozie would fetch. Only the workflow's own files are available."""
+        """Warn about each `<file>` or `<archive>` that Oozie would fetch but the imported job will not."""
         for child in self.reader.body.children:
             if child.name in _DISTRIBUTED_FILE_ELEMENTS:
                 path, _, alias = child.text.partition("#")
@@ -363,7 +366,7 @@ class ActionJobBuilder:
                     self.report.set_status(child.line, ImportStatus.PARTIAL, message)
 
     def _report_unused_elements(self) -> None:
-        """Report the child elements that the translation did not read."""
+        """Mark the action's XML elements that were not translated as ignored or unsupported in the import report."""
         known = {*self.reader.used_elements, *_DISTRIBUTED_FILE_ELEMENTS, "prepare", "capture-output"}
         for child in self.reader.body.children:
             if child.name in known or (self.reader.body.name == "fs" and is_fs_step(child)):
@@ -377,7 +380,7 @@ class ActionJobBuilder:
 
 
 def captures_output(body: XmlElement) -> bool:
-    """Return whether an action captures output that other nodes can read."""
+    """Return whether an Oozie action has `<capture-output>`, so that other nodes can read what it prints."""
     return body.name in _CAPTURING_ACTIONS and body.find("capture-output") is not None
 
 

@@ -107,7 +107,10 @@ class CoordinatorTranslator:
         return {**header, "params": self._grids, "tasks": tasks, "workflows": self._importer.workflows}
 
     def _parse_datasets(self, parent: XmlElement) -> Iterator[OozieDataset]:
-        """Yield the included data sets, and then the coordinator's own data sets, which override them."""
+        """Parse a coordinator's `<datasets>` element, and yield the data sets that its input and output events use.
+
+        Data sets from included files come first, so that the coordinator's own can override them.
+        """
         scope, included = self._scope, []
         scope.filter_children(parent, "include", "dataset")
         for child in parent.find_all("include"):
@@ -220,7 +223,7 @@ def require_child(parent: XmlElement, name: str) -> XmlElement:
 
 
 def get_properties(parent: XmlElement, part: str) -> Mapping[str, Property]:
-    """Return the properties that have values in the `<configuration>` or `<parameters>` child named by `part`."""
+    """Return the Oozie properties that are set in a child element. `part` is `configuration` or `parameters`."""
     return {name: prop for child in parent.find_all(part) for name, prop in extract_properties(child).items()}
 
 
@@ -253,7 +256,7 @@ def import_application(
     file: str, directory: ConfinedDirectory, *, name: str | None = None, given: Mapping[str, str],
     config: Mapping[str, Property] | None = None,
 ) -> ImportResult:  # fmt: skip
-    """Translate a workflow, a coordinator or a bundle. See `import_oozie` for the arguments and errors."""
+    """Translate an Oozie workflow, coordinator or bundle file. See `import_oozie` for the arguments and errors."""
     try:
         root = parse_xml(directory.read(file), directory.get_location(file).file)
     except UnreadableFileError as error:

@@ -44,7 +44,7 @@ _MAX_SEARCHED_INSTANCES = 100
 
 @dataclass(frozen=True, slots=True)
 class OozieDataset:
-    """An Oozie data set.
+    """An Oozie data set: a series of directories (instances), one for each time in a regular series.
 
     `uri` is a format string for the `date` filter. If `done_flag` is empty, an instance is ready when its directory
     exists.
@@ -62,7 +62,7 @@ class OozieDataset:
         return self.uri.startswith(("/", "file:"))
 
     def build_path_template(self, time: str) -> str:
-        """Return the template for the name of the partition at the given time expression."""
+        """Return a template for the path of the data set's partition at the time that the expression `time` gives."""
         return f"{self.name}/{{{{ {time} | {OOZIE_TIME_FILTER} }}}}"
 
     def build_uri_expression(self, times: str) -> str:
@@ -71,7 +71,9 @@ class OozieDataset:
 
 
 class InstanceRange(NamedTuple):
-    """A range of data set instances, newest first.
+    """The instances (time slices) of an Oozie data set that an input or output refers to.
+
+    `times` is an expression that lists their times, newest first.
 
     If `selected` is not empty, the range refers only to these positions among the instances that exist.
     """
@@ -105,7 +107,10 @@ def parse_dataset(element: XmlElement, scope: PropertyScope) -> OozieDataset:
 
 
 def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertyScope) -> Iterator[InstanceRange]:
-    """Yield the instance range of an event, or one range for each of its `<instance>` elements."""
+    """Yield the ranges of data set instances that a `<data-in>` or `<data-out>` element refers to.
+
+    A `<start-instance>` with an `<end-instance>` gives one range, and so does each `<instance>`.
+    """
     scope.filter_children(event, "dataset", "instance", "start-instance", "end-instance")
     first, last = event.find("start-instance"), event.find("end-instance")
     if bool(first) != bool(last) or bool(first) == bool(event.find("instance")):
@@ -142,7 +147,7 @@ def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertySco
 
 
 def _parse_instance_call(element: XmlElement, dataset: OozieDataset, scope: PropertyScope) -> tuple[str, list[str]]:
-    """Return the name of the function that defines an instance, and the expressions for its arguments.
+    """Parse an `<instance>` such as `${coord:current(-1)}`. Return the function's name and its argument expressions.
 
     Each call is replaced by a placeholder before the text is evaluated, so that a conditional can choose among several
     calls.
@@ -238,7 +243,7 @@ class InputTaskBuilder:
         return f"({instances.dataset.build_uri_expression(times)} | join(','))"
 
     def _translate_logic(self, parent: XmlElement, inherited: int | None) -> list[str]:
-        """Return the name of one task for each child of an input logic element."""
+        """Build the waiting tasks for `<input-logic>`, `<and>` or `<or>`, and return one task name per child."""
         needs = []
         for child in self.scope.filter_children(parent, "and", "or", "data-in"):
             with self.scope.track_element(child):

@@ -41,12 +41,12 @@ _EXECUTION_POLICIES = {
 
 
 def build_unit_grid(unit: str, zone: str) -> dict[str, Json]:
-    """Return the time grid whose points are the starts of the days, weeks or months in a time zone."""
+    """Return the `step` filter's description of the series of all day, week or month starts in a time zone."""
     return {"every": 1, "unit": unit, "anchor": _GRID_ANCHOR_DATE, "zone": zone}
 
 
 def translate_calendar_function(function: str, arguments: list[str], zone: str) -> str:
-    """Return the expression for one of the `CALENDAR_FUNCTIONS`.
+    """Translate a call of Oozie's `coord:daysInMonth` or `coord:hoursInDay` to a Warrener expression.
 
     The function's argument is an offset from the nominal time, in the given time zone.
     """
@@ -61,7 +61,7 @@ def translate_calendar_function(function: str, arguments: list[str], zone: str) 
 
 
 def parse_grid(element: XmlElement, anchor: str, scope: PropertyScope) -> dict[str, Json]:
-    """Return the time grid of a coordinator or a data set, in the form that the `step` filter accepts."""
+    """Convert the `frequency` of a coordinator or data set to a regular series of times for the `step` filter."""
     number, _, function = scope.get_attribute(element, "frequency", _translate_frequency).partition("@")
     zone = get_timezone(scope.get_attribute(element, "timezone")).key
     unit = _FREQUENCY_UNITS.get(function) or parse_time_unit(element.attributes.get("freq_timeunit", "MINUTE"))

@@ -43,7 +43,10 @@ _UNPADDED_DATE_FORMATS = {"y": "%Y", "M": "%m", "d": "%d", "H": "%H", "m": "%M"}
 
 @dataclass
 class PropertyScope:
-    """The properties of one file. `first_error` holds the location and reason of its first unsupported line."""
+    """Evaluates `${…}` expressions with the properties of one Oozie coordinator or bundle, and reports failures.
+
+    `first_error` holds the location and reason of the file's first unsupported line.
+    """
 
     properties: Mapping[str, Property]
     report: ImportReport
@@ -51,7 +54,7 @@ class PropertyScope:
 
     @contextmanager
     def track_element(self, element: XmlElement) -> Iterator[None]:
-        """Register an element in the report, and mark it as unsupported if the block fails.
+        """Add an XML element to the import report, as unsupported if the `with` block fails to translate it.
 
         `UntranslatableError` and `ValueError` are recorded and suppressed.
         """
@@ -100,7 +103,7 @@ class PropertyScope:
         )
 
     def evaluate(self, text: str, extra_functions: FunctionTranslator = lambda *_: None) -> str:
-        """Evaluate a text whose value is the same for all runs."""
+        """Return the value of a text with Oozie `${…}` expressions. They must not depend on the run."""
         return evaluate_constant(self.translate(text, extra_functions))
 
     def get_attribute(

@@ -46,7 +46,7 @@ _RUN_FUNCTIONS = {"wf:id": "run.id", "wf:name": "run.workflow", "wf:user": "run.
 
 
 class UntranslatableError(Exception):
-    """A construct can be evaluated only by Oozie. The message gives the details."""
+    """An Oozie construct has no equivalent in Warrener. The message gives the details."""
 
 
 class TypedExpression(NamedTuple):
@@ -57,7 +57,10 @@ class TypedExpression(NamedTuple):
 
 
 class NameResolver(NamedTuple):
-    """Callbacks that resolve names. Each returns a Warrener expression or raises `UntranslatableError`."""
+    """Callbacks that translate the properties, action outputs and functions in an Oozie expression.
+
+    Each returns a Warrener expression or raises `UntranslatableError`.
+    """
 
     parameter: Callable[[str], str]
     output: Callable[[str, str], str]
@@ -84,7 +87,7 @@ def translate_expression(text: str, resolver: NameResolver) -> str:
 
 
 def translate_condition(text: str, resolver: NameResolver) -> str:
-    """Convert the predicate of a case to a boolean expression, or raise `UntranslatableError`."""
+    """Convert the condition of an Oozie `<case>` to a boolean Warrener expression, or raise `UntranslatableError`."""
     parts = list(_split_text(text.strip(), resolver))
     if len(parts) == 1 and isinstance(parts[0], TypedExpression):
         return _validate_compiles(_to_boolean(parts[0]), compile_expression)

@@ -46,7 +46,7 @@ class NodeType(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeTransition:
-    """A transition to another node.
+    """A link from one Oozie node to the next, such as `<ok to="…"/>`.
 
     `outcome` is the action outcome that triggers the transition. `condition` is the predicate of a decision's case.
     """
@@ -59,7 +59,7 @@ class NodeTransition:
 
 @dataclass(frozen=True, slots=True)
 class FlowNode:
-    """A node with its outgoing transitions, in document order. The start node has an empty name."""
+    """A node of an Oozie workflow, with its outgoing transitions in document order. The start node's name is empty."""
 
     name: str
     node_type: NodeType
@@ -72,7 +72,7 @@ class FlowNode:
 
 
 class NodeParser:
-    """Parses nodes, and records their lines and problems in the import report."""
+    """Parses the XML nodes of an Oozie workflow, and records their lines and problems in the import report."""
 
     def __init__(self, report: ImportReport) -> None:
         self._report = report
@@ -231,7 +231,7 @@ class FlowGraph:
     def _match_forks(self) -> None:
         """Find the join of each fork. Every path of the fork that reaches a join must reach the same one."""
         joins: dict[int, frozenset[int]] = {}
-        """For each node, the joins that its token can reach next, excluding the joins of later forks."""
+        """For each node, the joins that execution can reach next from it, excluding the joins of later forks."""
         for n in reversed(self.topological_order):
             node_type = self.nodes[n].node_type
             found = _union_joins(
@@ -244,7 +244,10 @@ class FlowGraph:
             self._report.add_problem(self.nodes[join].line, "this join can be reached without passing through a fork")
 
     def _record_join(self, fork: int, found: frozenset[int], joins: dict[int, frozenset[int]]) -> frozenset[int]:
-        """Record the join of a fork, and return the joins that the token can reach next after that join."""
+        """Record which join node closes a fork, and return the joins that execution can reach next after that one.
+
+        `found` holds the joins that the fork's paths reach. It is an error unless there is exactly one.
+        """
         node = self.nodes[fork]
         if len(found) != 1:
             names = ", ".join(sorted(f"'{format_name(self.nodes[join].name)}'" for join in found)[:5])
@@ -329,7 +332,7 @@ _MAX_TOTAL_NEEDS = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class NodeDependencies:
-    """The dependencies of a node.
+    """The upstream tasks, and their outcomes, that the task for an Oozie node has to wait for.
 
     `needs` maps each upstream task to the outcomes that satisfy the dependency. `name` is used for the join task, if
     one is needed.
@@ -344,7 +347,10 @@ class NodeDependencies:
 
 
 class DependencyResolver:
-    """Computes the dependencies of each reachable node. The result is None for a node that can never run."""
+    """Converts the transitions of an Oozie workflow to task dependencies, for each reachable node.
+
+    Index it with a node's number. The result is None for a node that can never run.
+    """
 
     def __init__(self, flow: FlowGraph) -> None:
         self.join_tasks: dict[str, NodeDependencies] = {}
@@ -360,7 +366,7 @@ class DependencyResolver:
         return self._dependencies[n]
 
     def add_join_task(self, gate: NodeDependencies) -> NodeDependencies:
-        """Add a join task with the given dependencies, and return a dependency on only that task."""
+        """Add a no-op task that waits for the given dependencies, and return a single dependency on that task."""
         self.join_tasks.setdefault(gate.name, gate)
         return NodeDependencies(gate.name, {gate.name: frozenset([OUTCOME_OK])}, guaranteed_mask=gate.guaranteed_mask)
 
@@ -391,7 +397,10 @@ class DependencyResolver:
         return self._flow.nodes[n].node_type is NodeType.FORK
 
     def _resolve_fork_paths(self, join: int) -> list[NodeDependencies | None]:
-        """Return the dependencies for each path of a fork: any one of the edges by which that path reaches the join."""
+        """For each parallel path into a join node, return the dependencies that are met once the path arrives.
+
+        A path may reach the join by several edges, of which any one is sufficient.
+        """
         incoming = self._flow.incoming[join]
         name = self._flow.nodes[join].name
         masks = dict.fromkeys(
@@ -404,7 +413,7 @@ class DependencyResolver:
         ]
 
     def _resolve_edge(self, edge: FlowEdge) -> NodeDependencies | None:
-        """Return the dependencies under which an edge is taken."""
+        """Return the task outcomes that cause an Oozie transition to be taken, or None if it can never be taken."""
         node, gate = self._flow.nodes[edge.source], self._dependencies[edge.source]
         if gate is None or node.node_type not in (NodeType.ACTION, NodeType.DECISION):
             return gate
@@ -413,7 +422,7 @@ class DependencyResolver:
         return NodeDependencies(f"{node.name}+{outcome}", {node.name: frozenset([outcome])}, guaranteed_mask=guaranteed)
 
     def _combine_any(self, name: str, edges: Iterable[FlowEdge]) -> NodeDependencies | None:
-        """Combine edges of which any one is sufficient. Return None if none of them can be taken."""
+        """Return the dependencies that are met when any one of the edges is taken, or None if none of them can be."""
         found = [gate for edge in edges if (gate := self._resolve_edge(edge)) is not None]
         if len(found) <= 1 or any(not gate.needs for gate in found):
             return next((gate for gate in found if not gate.needs), found[0] if found else None)
@@ -426,7 +435,7 @@ class DependencyResolver:
         return NodeDependencies(name, needs, len(needs) > 1, guaranteed)
 
     def _combine_all(self, name: str, gates: Iterable[NodeDependencies | None]) -> NodeDependencies | None:
-        """Combine paths that are all required. Return None if one of them can never reach the join."""
+        """Return the dependencies that are met when all parallel paths reach a join, or None if one never can."""
         needs: dict[str, frozenset[str]] = {}
         guaranteed = 0
         for gate in gates:
@@ -439,7 +448,7 @@ class DependencyResolver:
 
 
 def _compute_arrival_masks(flow: FlowGraph) -> dict[int, int]:
-    """For each node, return the edges by which its token can reach its next join.
+    """For each node, return the incoming edges of the next join that execution can reach from that node.
 
     Each value is a bit mask over the join's edges in `FlowGraph.incoming`.
     """

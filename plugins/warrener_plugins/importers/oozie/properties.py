@@ -113,7 +113,10 @@ class WorkflowParameters:
     """The properties whose values were substituted into other values."""
 
     def register(self, name: str) -> str:
-        """Return the parameter name for a property. Raise `InvalidWorkflowError` if there are too many parameters."""
+        """Make an Oozie property a workflow parameter, and return the parameter's name.
+
+        Raise `InvalidWorkflowError` if there are too many parameters.
+        """
         if name not in self.names:
             if len(self.names) >= MAX_PARAMETERS:
                 raise InvalidWorkflowError([f"the expressions use more than {MAX_PARAMETERS:,} properties"])
@@ -155,7 +158,7 @@ PropertyLookup = Callable[[str], str | None]
 
 @dataclass
 class PropertyResolver:
-    """Resolves the properties of a workflow at import time, with the values that one particular caller sets.
+    """Looks up and expands an Oozie workflow's properties at import time, including those that its caller overrides.
 
     Attributes:
         inherited: Looks up the values set by the caller (a parent workflow or a coordinator). They override the
@@ -203,7 +206,7 @@ class PropertyResolver:
 
 
 def format_path_hint(path: str) -> str:
-    """Return advice for a path that was not found: define its first unknown property, or use another directory."""
+    """Return advice for an Oozie path that was not found: to set the property that it uses, or to pass `--dir`."""
     if found := _REFERENCE_PATTERN.search(path):
         name = format_name(found[1] or found[2])
         return f"the property {name} has no value; set it with -D {name}=VALUE, or pass a file with --config"

@@ -129,7 +129,7 @@ END_TASK: dict[str, Json] = {
 
 
 class TranslationContext(NamedTuple):
-    """The workflow-level information that all nodes share."""
+    """The properties, directory and other settings of an Oozie workflow that are needed to translate its nodes."""
 
     parameters: WorkflowParameters
     directory: str
@@ -151,7 +151,10 @@ class SubWorkflowAction:
 
 
 class FlowTranslator:
-    """Builds the tasks of one workflow. The `sub_workflow` callback returns the fields of a sub-workflow task."""
+    """Translates the nodes of one Oozie workflow to Warrener tasks.
+
+    The `sub_workflow` callback returns the task fields for a sub-workflow action.
+    """
 
     def __init__(
         self, flow: FlowGraph, context: TranslationContext, report: ImportReport,
@@ -203,9 +206,10 @@ class FlowTranslator:
     # ── Dependencies ────────────────────────────────────────────────────────────────────────────────────────────
 
     def _adjust_dependencies(self, node: FlowNode, dependencies: NodeDependencies) -> NodeDependencies:
-        """Move "any" dependencies into a join task if the node refers to the outputs of other actions.
+        """Return a node's dependencies, with alternatives moved to a no-op task if the node reads action outputs.
 
-        A reference to an output adds a dependency on that task, and all of these dependencies are required.
+        Reading an output adds a required dependency, and one task cannot combine required dependencies with
+        alternatives of which any one is sufficient.
         """
         if not self._referenced_actions or not dependencies.is_any:
             return dependencies
@@ -235,10 +239,10 @@ class FlowTranslator:
         return {"task": task, "on": OUTCOME_ERROR if outcomes == {OUTCOME_ERROR} else "done"}
 
     def _classify_failures(self) -> tuple[set[int], set[int]]:
-        """Return the actions that handle failures, and the actions that are allowed to fail.
+        """Return the numbers of the actions that get `handles_failure`, and of those that get `allow_failure`.
 
-        A failure does not fail the run if the token can still reach an end node afterwards. If the token reaches a kill
-        node instead, the kill task fails the run.
+        In Oozie, a failed action does not fail the run if its `error` transition can still lead to an end node. If it
+        leads to a kill node instead, the kill task fails the run.
         """
         flow, recovering, allowed = self._flow, set[int](), set[int]()
         for n in flow.topological_order:
@@ -264,7 +268,7 @@ class FlowTranslator:
     # ── Individual nodes ────────────────────────────────────────────────────────────────────────────────────────
 
     def _build_resolver(self, n: int) -> NameResolver:
-        """Return the resolver for the names in a node's expressions."""
+        """Return the callbacks that translate the properties and action outputs in the expressions of node `n`."""
 
         def output(action: str, key: str) -> str:
             number, dependencies = self._numbers.get(action), self._dependencies[n]

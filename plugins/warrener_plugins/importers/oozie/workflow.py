@@ -81,7 +81,7 @@ def import_oozie(
 
 @dataclass(frozen=True, slots=True)
 class TranslatedApp:
-    """One translated workflow file. `definition` does not include the workflow name."""
+    """The translation of one Oozie `workflow.xml`. `definition` does not include the workflow name."""
 
     name: str
     definition: dict[str, Json]
@@ -161,7 +161,7 @@ class WorkflowImporter:
     def load_job_properties(
         self, file: str, given: Mapping[str, str], config: Mapping[str, Property] | None
     ) -> dict[str, Property]:
-        """Return the submission's properties. `given` overrides `config`, which defaults to `job.properties`."""
+        """Return the Oozie properties from `config`, or else from `job.properties`, overridden by those in `given`."""
         found = dict(
             load_config(str(PurePosixPath(file).parent / PROPERTIES_FILE), self.directory) if config is None else config
         )
@@ -243,7 +243,7 @@ class WorkflowImporter:
         name, app = self.resolve_app(resolver.expand(path.text if path else ""), referrer, action.body.line, inherited)
 
         def argument(name: str) -> str | None:
-            """Return the text that the caller passes. The caller's own properties are resolved only at run time."""
+            """Return the value that the calling workflow passes for a property, with `${…}` unexpanded, or None."""
             is_propagated = inherits and (name not in app.parameters.properties or resolver.get_value(name) is not None)
             return settings.get(name, f"${{wf:conf('{name}')}}" if is_propagated else None)
 
@@ -262,7 +262,10 @@ class WorkflowImporter:
     def resolve_app(
         self, path: str, referrer: str, line: SourceLocation, inherited: PropertyLookup
     ) -> tuple[str, TranslatedApp]:
-        """Return the name and translation of the workflow at a Hadoop path that the file `referrer` refers to."""
+        """Find and translate the Oozie workflow at a Hadoop path, and return its sub-workflow name and its translation.
+
+        `referrer` is the file that contains the path.
+        """
         for file in iter_candidate_files(path, PurePosixPath(referrer).parent, self.directory.path.name):
             for name, app in self._apps.get(file, ()):
                 if all(inherited(key) == value for key, value in app.inherited_values.items()):
