@@ -22,7 +22,7 @@ class WorkerTagView(ResponseModel):
 
 
 class SuspensionView(ResponseModel):
-    """An operator's drain of workers or pause of tasks."""
+    """An operator's order to stop giving work to some workers (a drain) or to stop starting some tasks (a pause)."""
 
     scope: LongString
     name: LongString
@@ -162,7 +162,7 @@ class LimitView(ResponseModel):
 
 
 class LimitTaskView(ResponseModel):
-    """A task that holds a limit or is waiting for it."""
+    """A task that is using units of a concurrency limit, or is waiting for them."""
 
     run: LongString
     task: LongString
@@ -170,7 +170,7 @@ class LimitTaskView(ResponseModel):
 
 
 class HoldView(ResponseModel):
-    """Units of a limit that a user or an external program holds."""
+    """Units of a concurrency limit that a user or an external program has reserved, so that tasks cannot use them."""
 
     id: LongString
     name: LongString
@@ -185,7 +185,7 @@ class HoldView(ResponseModel):
 
 
 class HoldRequest(ActorRequest):
-    """A request to hold units of a limit for a period of time."""
+    """A request to reserve units of a concurrency limit for a period of time, so that tasks cannot use them."""
 
     seconds: float = Field(
         ge=1, le=366 * 86_400, allow_inf_nan=False, description="The duration of the hold in seconds, counted from now."
@@ -195,7 +195,7 @@ class HoldRequest(ActorRequest):
 
 
 class LimitDetailView(LimitView):
-    """A limit with its holds, the first tasks that hold it, and the first tasks that are waiting for it."""
+    """A concurrency limit with its manual reservations (`holds`) and the first tasks that use it or wait for it."""
 
     held_by: ResponseList[LimitTaskView] = Field(default=[])
     holds: ResponseList[HoldView] = Field(default=[])
@@ -258,7 +258,10 @@ _FiniteFloat = Annotated[float, Field(ge=-1e30, le=1e30, allow_inf_nan=False)]
 
 
 class FairShareView(ResponseModel):
-    """An owner's or project's recent share of a task queue (`used`), and the share for its weight (`entitled`)."""
+    """The fair-share usage of one owner or project in a task queue.
+
+    `used` is the share of the queue that it has used recently, and `entitled` is the share that its weight gives it.
+    """
 
     task_queue: LongString
     key: LongString
@@ -278,7 +281,10 @@ class SchedulingPolicyView(AdminFileView):
 
 
 class PlannedTaskView(ResponseModel):
-    """A task in a plan. Times are in seconds from now, assume that nothing else is running, and are null if unknown."""
+    """The prediction for one task of a run that has not been submitted.
+
+    Times are in seconds from now, assume that nothing else is running, and are null if unknown.
+    """
 
     name: LongString
     task_class: LongString = ""

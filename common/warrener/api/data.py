@@ -134,7 +134,7 @@ class SignalRequest(RequestModel):
 
 
 class EventRequest(RequestModel):
-    """A raw event for an event source. The source accepts each `id` only once."""
+    """An unparsed event that is sent to an event source. The source accepts each `id` only once."""
 
     body: LongString
     id: KeyText | None = None
@@ -147,7 +147,7 @@ class EventBatchRequest(RequestModel):
 
 
 class StoredEventsResponse(ResponseModel):
-    """The offsets of the committed events. `new` is the number of events that were not duplicates."""
+    """The positions (offsets) at which events were stored. `new` is the number of events that were not duplicates."""
 
     offsets: list[SequenceNumber] = Field(max_length=MAX_PAGE_SIZE)
     new: Count
@@ -161,7 +161,7 @@ class CallbackRequest(RequestModel):
 
 
 class CallbackResponse(ResponseModel):
-    """The outcome of a callback.
+    """The response to a callback that delivers the result of a deferred task.
 
     `result` is `accepted` if the callback was accepted, `duplicate` if it was ignored as a duplicate, and `late` if it
     arrived too late and was only recorded.
@@ -185,7 +185,10 @@ class ApplySourcesResponse(ResponseModel):
 
 
 class ConsumerView(ResponseModel):
-    """A trigger or an event source. `lag` and the `held` and `dead` counts are capped at 100,000."""
+    """The status of an event consumer, which is a trigger or an event source.
+
+    `lag` and the `held` and `dead` counts are capped at 100,000.
+    """
 
     name: ShortString
     project: ShortString
@@ -198,7 +201,7 @@ class ConsumerView(ResponseModel):
 
 
 class DeliveryView(ResponseModel):
-    """The result of delivering an announcement or an event to a consumer."""
+    """The result of delivering a dataset announcement or an event to a trigger or an event source."""
 
     offset: SequenceNumber
     at: UtcDatetime
@@ -211,7 +214,10 @@ class DeliveryView(ResponseModel):
 
 
 class ConsumerActionRequest(ActorRequest):
-    """The offsets of the dead letters to replay or discard. Without offsets, the first 10,000 are selected."""
+    """A request to pause or resume a trigger or an event source, or to replay or discard its dead letters.
+
+    `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
+    """
 
     offsets: list[SequenceNumber] = Field(default=[], max_length=MAX_PAGE_SIZE)
 

@@ -25,7 +25,7 @@ TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForSt
 
 
 class RunCommandRequest(RequestModel):
-    """The base of run commands. The user's name and reason are recorded in the run's audit log."""
+    """The base of requests that control a run, such as rerun or skip. The run's audit log records name and reason."""
 
     reason: ReasonText = ""
     name: Annotated[str, SanitizeForStorage] = Field(
@@ -285,7 +285,7 @@ class RunView(ResponseModel):
 
 
 class RunCommandResponse(RunView):
-    """A run after a command was executed or, if `pending` is set, before it is executed."""
+    """The state of a run in response to a command. If `pending` is set, the command has not been executed yet."""
 
     pending: LongString = Field(default="", description="Why the command has not been executed yet. Empty if it has.")
     ticket: LongString = Field(default="", description="The ID of the command in the run's audit log.")

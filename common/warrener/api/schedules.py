@@ -178,7 +178,7 @@ class OccurrenceView(ResponseModel):
 
 
 class CompactedDayView(ResponseModel):
-    """The numbers of started and skipped occurrences on one UTC day whose history has been compacted."""
+    """The numbers of started and skipped schedule occurrences on one UTC day, which replace that day's details."""
 
     day: UtcDatetime
     started: Int64

@@ -89,7 +89,7 @@ class TaskGroupPage(ResponseModel):
 
 
 class AttemptView(ResponseModel):
-    """An attempt that ended without finishing its task."""
+    """An attempt that ended without putting its task in a final state, for example because a retry followed."""
 
     attempt: Int64
     transition: LongString
@@ -105,7 +105,7 @@ class AttemptView(ResponseModel):
 
 
 class StaleReportView(ResponseModel):
-    """A report that was recorded but not applied, because it was late or came from another worker."""
+    """A worker's result for an attempt that was recorded but ignored, because it was late or from the wrong worker."""
 
     attempt: Int64
     worker: LongString
@@ -161,14 +161,17 @@ class LogPage(ResponseModel):
 
 
 class FullLogChunkView(ResponseModel):
-    """A chunk of one output stream in a full log."""
+    """A chunk of stdout or stderr from a job's untruncated log."""
 
     stream: LongString
     text: LongString
 
 
 class FullLogPageView(ResponseModel):
-    """A page of a full log, with both streams in the order printed. Continue from `next` until it is null."""
+    """A page of a job's untruncated log, with stdout and stderr in the order printed.
+
+    Continue from `next` until it is null.
+    """
 
     attempt: Int64
     chunks: ResponseList[FullLogChunkView]

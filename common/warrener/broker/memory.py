@@ -411,7 +411,7 @@ class MemorySubscription:
         self._wake_other_consumers()
 
     def mark_nonempty(self, queue: MemoryQueue) -> None:
-        """Record that the queue may contain a message."""
+        """Record that a queue may contain a message, so that the next `receive` checks it."""
         self._nonempty_queues[queue] = None
 
     def wake(self) -> bool:

@@ -76,12 +76,12 @@ def get_dispatch_queue(task_queue: str) -> QueueDeclaration:
 
 
 def get_report_queue(shard: int) -> QueueDeclaration:
-    """Return the queue from which a shard's leader receives messages from workers."""
+    """Return the queue from which the scheduler that leads a shard receives messages from workers."""
     return QueueDeclaration(f"reports.{shard}", [(REPORTS_EXCHANGE, str(shard))])
 
 
 def get_reply_queue(worker: str) -> QueueDeclaration:
-    """Return the queue from which a worker receives replies from shard leaders."""
+    """Return the queue from which a worker receives the schedulers' replies."""
     return QueueDeclaration(
         f"worker-replies.{worker}", [(REPORTS_EXCHANGE, f"worker-replies.{worker}")], expires=_REPLY_QUEUE_TTL
     )
@@ -116,7 +116,7 @@ def get_ingest_queue(source: str) -> QueueDeclaration:
 
 
 def get_subscription_queue(project: str, subscription: str) -> QueueDeclaration:
-    """Return the queue of a subscription. When it is full, further events wait in the database."""
+    """Return the queue to which an event subscription is pushed. When it is full, events wait in the database."""
     name = f"subscriptions.{project}.{subscription}"
     return QueueDeclaration(
         name, [(EVENTS_EXCHANGE, name)], max_length=10_000, max_bytes=64 * 1024 * 1024, rejects_when_full=True

@@ -44,7 +44,7 @@ def build_unroutable_error(message: Message) -> UnroutableError:
 
 
 def build_nack_error(message: Message, queue: QueueDeclaration | None) -> BrokerUnavailableError:
-    """Build the error for a negative confirm.
+    """Build the error for a message that the broker rejected with a negative publisher confirm (nack).
 
     The broker gives no reason. If the message was routed to `queue`, which rejects messages when it is full, that is
     the most likely cause.

@@ -138,7 +138,10 @@ def _build_closed_error() -> GatewayUnavailableError:
 
 
 def _split_problems_by_run(error: Exception, runs: int) -> dict[int, list[str]]:
-    """Return the problems of individual runs by batch index, or nothing if the whole request is invalid."""
+    """Group the validation messages of a rejected batch by the index of the run that they refer to.
+
+    The result is empty if the error concerns the whole request.
+    """
     by_run: dict[int, list[str]] = {}
     if runs == 1:
         return by_run

@@ -24,7 +24,7 @@ BusyCallback = Callable[[OverloadedError, float], None]
 
 
 class Connection(ABC):
-    """Sends requests to the gateway and retries them. A subclass provides every operation that has to wait."""
+    """Sends requests to the gateway and retries them. Subclasses implement the I/O, for asyncio or by blocking."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
         self._address, self._overload_timeout_s, self._on_busy = address, overload_timeout_s, on_busy

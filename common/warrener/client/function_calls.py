@@ -29,7 +29,10 @@ from warrener.core.run_states import RunState
 Arguments = Mapping[str, Json]
 """The keyword arguments of a call."""
 _MAX_POLLS = 4
-"""The maximum number of concurrent polls for results. The last one is short, because newer calls wait for it."""
+"""The maximum number of concurrent requests that poll for results.
+
+The request that reaches this limit uses a short timeout, because newer calls cannot be polled until one ends.
+"""
 _SHORT_POLL_S = 0.1
 _RETRY_DELAY_S = 0.5
 """The delay between retries while the gateway is unavailable."""

@@ -27,7 +27,7 @@ _overrides: dict[str, str] = {}
 
 
 def set_overrides(values: Mapping[str, str]) -> bool:
-    """Replace all overrides with the given values, and return whether anything changed."""
+    """Replace this process's run-time overrides of settings with these values, and return whether any changed."""
     overrides = {name: value for name, value in values.items() if name in DYNAMIC_SETTINGS}
     if overrides == _overrides:
         return False

@@ -220,7 +220,10 @@ class WorkerSettings(CommonSettings):
 
 
 def _match_target_url(url: str) -> re.Match[str] | None:
-    """Check the form that the URLs of all types of target share. It has no password, and no path relative to `~`."""
+    """Match a target's URL against the syntax that all target types share, or return `None` if it is invalid.
+
+    The URL must not contain a password, or a path relative to `~`.
+    """
     found = _TARGET_URL.fullmatch(url)
     return found if found and 0 < int(found["port"] or 1) < 2**16 else None
 
@@ -275,8 +278,8 @@ class SiteSettings(CommonSettings):
     ssh_key: Annotated[str, AfterValidator(_validate_ssh_key_reference)] = ""
     """The private key for the worker's SSH logins, used instead of the keys in its SSH directory.
 
-    For example, `secret://hpc/key` is the file `hpc/key` in the secrets directory. Workflows cannot refer to secrets in
-    a subdirectory.
+    For example, `secret://hpc/key` is the file `hpc/key` in the secrets directory. Jobs cannot request this key,
+    because workflows cannot refer to secrets in a subdirectory.
     """
     venv_installer: Literal["auto", "uv", "pip"] = "auto"
     """The tool that builds the environments of `manager: venv`.

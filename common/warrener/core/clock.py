@@ -77,7 +77,10 @@ class DatabaseSyncedClock:
         return self._local_clock.uptime_s()
 
     async def measure_lag(self) -> timedelta:
-        """Return how far this clock is behind the database's, or zero if the difference is within the round trip."""
+        """Return how far this clock is behind the database's clock. The result is negative if it is ahead.
+
+        A difference that the duration of the query could explain counts as zero.
+        """
         requested_at = self.now()
         database_time = await self._read_database_time()
         answered_at = self.now()
@@ -88,7 +91,8 @@ class DatabaseSyncedClock:
         )
 
     async def sync(self) -> timedelta:
-        """Adjust the offset if the lag has reached `MAX_CLOCK_SKEW` in either direction, and return the adjustment."""
+        """Set this clock to the database's time if they differ by at least `MAX_CLOCK_SKEW`, and return the correction.
+        """
         lag = await self.measure_lag()
         if abs(lag) < MAX_CLOCK_SKEW:
             return timedelta()

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 RECANCEL_INTERVAL_S = 7.0
-"""Longer than a task's cleanup can take, because the cleanup itself must not be cancelled."""
+"""How long to wait before cancelling a task again. It is long enough not to interrupt the task's cleanup."""
 
 
 async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:

@@ -19,13 +19,13 @@ CpuClock = Callable[[], float]
 """Returns the CPU seconds that the calling thread has used. Tests and the simulation inject their own."""
 
 MAX_STEP_S = 1.0
-"""The CPU time after which a step is interrupted, because other users' work is waiting behind it."""
+"""The default CPU time after which a piece of work is interrupted, because other users' work is waiting behind it."""
 
 LONG_S = 0.35
-"""The uninterrupted CPU time after which an owner's work is paused for as long, so that other users can catch up."""
+"""If one owner's work uses this much CPU time without a break, it is paused equally long so that others can run."""
 
 _POLLS_PER_READING = 8
-"""The clock is not read on every poll, because that system call costs as much as evaluating a simple template."""
+"""The number of limit checks per reading of the CPU clock. A reading costs as much as evaluating a simple template."""
 _OLDEST_GENERATION = 2
 _MESSAGE = (
     f"stopped at the CPU time limit of {MAX_STEP_S:g} s so that other runs are not delayed; "
@@ -63,7 +63,7 @@ def get_thread_cpu_s() -> float:
 
 
 def stopped_cpu_clock() -> float:
-    """Return 0, so that a limit that uses this clock is never reached."""
+    """Return 0 as the CPU time used, so that a `CpuLimit` with this clock is never reached."""
     return 0.0
 
 

@@ -134,15 +134,18 @@ class GatewayUnavailableError(UnavailableError):
 
 
 class FencedError(WarrenerError):
-    """A write was rejected because its shard epoch, or the fencing token of an active worker, is outdated."""
+    """A write was rejected because another process has taken over this scheduler's shard or this worker's jobs.
+
+    The takeover is detected by an outdated shard epoch or fencing token.
+    """
 
 
 class DependentWriteError(WarrenerError):
-    """A change was not written because it depends on an earlier change that could not be written."""
+    """A database change was not written, because it depends on an earlier change that could not be written."""
 
 
 class IllegalTransitionError(WarrenerError):
-    """The transition table does not allow this transition from the current state."""
+    """The requested state change is not allowed from the current state of the task or run."""
 
 
 class FailureCause(StrEnum):

@@ -56,7 +56,7 @@ MessageText = Annotated[str, Field(max_length=_MAX_MESSAGE_LENGTH), BeforeValida
 
 
 def sanitize_for_storage(text: str) -> str:
-    """Replace NUL characters and lone surrogates.
+    """Return the text with the characters that a database cannot store replaced: NUL and lone surrogates.
 
     Programs sometimes print NUL, which PostgreSQL cannot store. Neither database can store lone surrogates.
     """

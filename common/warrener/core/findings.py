@@ -17,7 +17,7 @@ class CheckStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of checking one subject. `remedy` says how to fix it, and is empty if no action is needed."""
+    """The result of one check by `warrener admin doctor`. `remedy` says how to fix it, or is empty if all is well."""
 
     subject: str
     status: CheckStatus
@@ -26,20 +26,20 @@ class Finding:
 
 
 def ok(subject: str, message: str) -> Finding:
-    """Create a finding for a subject that is healthy."""
+    """Create the result of a diagnostic check that passed."""
     return Finding(subject, CheckStatus.OK, message)
 
 
 def warning(subject: str, message: str, remedy: str) -> Finding:
-    """Create a finding for a subject that works but needs attention."""
+    """Create the result of a diagnostic check that found something that works but needs attention."""
     return Finding(subject, CheckStatus.WARNING, message, remedy)
 
 
 def fault(subject: str, message: str, remedy: str) -> Finding:
-    """Create a finding for a subject that will not work until it is fixed."""
+    """Create the result of a diagnostic check that found something that will not work until it is fixed."""
     return Finding(subject, CheckStatus.FAULT, message, remedy)
 
 
 def skipped(subject: str, message: str) -> Finding:
-    """Create a finding for a subject that does not apply to this setup."""
+    """Create the result of a diagnostic check that does not apply to this setup."""
     return Finding(subject, CheckStatus.SKIPPED, message)

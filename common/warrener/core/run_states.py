@@ -86,7 +86,7 @@ def apply_run_transition(state: RunState, transition: RunTransition) -> RunState
 
 
 def choose_final_transition(*, failed: int, cancelled: int, outcome: str | None = None) -> RunTransition:
-    """Return the transition that finishes a run.
+    """Return the transition that ends a run as succeeded, failed or cancelled, given the results of its tasks.
 
     A failure takes precedence over a cancellation, because a failure needs a user's attention.
 

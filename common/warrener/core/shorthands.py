@@ -17,7 +17,7 @@ from warrener.core.validation import describe_value
 
 
 class ShortForm(NamedTuple):
-    """A plain value that stands for a mapping with one field.
+    """Describes a YAML shorthand in which a plain value stands for a mapping, such as `3` for `{count: 3}`.
 
     Attributes:
         field: The field that the value sets, as users write it.
@@ -31,7 +31,10 @@ class ShortForm(NamedTuple):
 
 
 class ShortFormModel(BaseModel):
-    """An immutable model that can also be written in its `short_form`. An unknown field is an error."""
+    """An immutable model that users may also write as a single plain value, as its `short_form` describes.
+
+    An unknown field is an error.
+    """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -83,6 +86,6 @@ def accept_boolean(model: type[BaseModel], example: str) -> BeforeValidator:
 
 @dataclass(frozen=True, slots=True)
 class ParsedAs:
-    """Annotates a field that other code parses with the type that users write there. Only the JSON Schema uses it."""
+    """An annotation that tells the JSON Schema which type users write in a field that custom code parses."""
 
     input_type: Any

@@ -6,10 +6,10 @@ from typing import NamedTuple
 
 
 class SiteLocation(NamedTuple):
-    """One directory of a site.
+    """Identifies where a run's files are: a site, and one of the root directories that use the site's name.
 
-    The hosts of a site normally share one directory. Hosts that use the same site name without sharing their files
-    are at different locations, and must never work on the same run.
+    The hosts of a site normally share one directory. Hosts that use the same site name without sharing their files are
+    at different locations, and must never work on the same run.
 
     Attributes:
         site: The name of the site.

@@ -52,7 +52,8 @@ def get_job_queue(target: str | None) -> TaskQueue:
 
 
 def qualify_with_account(target: str, account: str) -> str:
-    """Return the name under which an account's jobs are queued for a target, or the target's name without one."""
+    """Return `TARGET--ACCOUNT`, the name under which an account's jobs are queued, or `TARGET` if `account` is empty.
+    """
     return f"{target}{ACCOUNT_SEPARATOR}{account}" if account else target
 
 

@@ -135,7 +135,11 @@ def validate_wall_time(text: str) -> str:
 
 
 def get_next_wall_time(text: str, after: datetime) -> datetime:
-    """Return the next instant at which local clocks show a validated time of day, or skip it in a DST change."""
+    """Return the first time after `after` at which the clocks show a time of day such as `06:00 Europe/Berlin`.
+
+    If a DST change skips that time of day, the moment of the change counts. `text` must have passed
+    `validate_wall_time`.
+    """
     digits, _, name = text.partition(" ")
     wall, zone = time.fromisoformat(digits.zfill(5)), get_timezone(name or "UTC")
     today = after.astimezone(zone).date()

@@ -57,7 +57,10 @@ def format_path(path: Iterable[object]) -> str:
 
 
 def to_source_path(path: JsonPath) -> JsonPath:
-    """Convert a path in a task spec to the path in the workflow source, where `stage` is directly a list of items."""
+    """Convert the path of a value in a parsed task to its path in the workflow file, for error messages.
+
+    The two differ only for `stage`, whose list is under `items` after parsing.
+    """
     is_item = (
         len(path) > _STAGE_ITEMS_INDEX and path[0] == "tasks" and path[2 : _STAGE_ITEMS_INDEX + 1] == ("stage", "items")
     )
@@ -65,7 +68,7 @@ def to_source_path(path: JsonPath) -> JsonPath:
 
 
 def format_location(path: JsonPath) -> str:
-    """Format the location of a problem for a definition that has no line numbers."""
+    """Format the path of an invalid value for an error message. An empty path gives "the workflow"."""
     return format_path(path) or "the workflow"
 
 

@@ -197,7 +197,10 @@ UNKNOWN_RUN = RunId("0" * 16)
 
 
 def get_uses_dir(directory: Path) -> Path:
-    """Return the directory with an environment's usage markers. Uses from before its creation are unknown."""
+    """Return the directory that holds one marker file for each run that uses an environment.
+
+    Runs that used the environment before this directory was created are not recorded.
+    """
     return directory.with_name(f".{directory.name}.uses")
 
 
@@ -229,10 +232,10 @@ def list_uses(directory: Path) -> Mapping[str, float]:
 
 @contextmanager
 def lock_if_unused(directory: Path, known: Mapping[str, float]) -> Iterator[bool]:
-    """Yield whether an environment may be removed.
+    """Lock an environment for removal, and yield whether it may be removed.
 
-    It may be removed if it is not being built and its uses still equal `known`. In that case its completion marker is
-    withdrawn, and it cannot be rebuilt until the context exits.
+    It may be removed if it is not being built and the runs that use it still equal `known`. In that case it is marked
+    as incomplete so that no task uses it, and it cannot be rebuilt until the context exits.
     """
     with try_build_lock(directory) as locked:
         yield locked and _unpublish_if_unused(directory, known)

@@ -76,18 +76,19 @@ def wrap_plugin_errors(location: str) -> Iterator[None]:
 T = TypeVar("T")
 ADAPTER_TIMEOUT_S, ADAPTER_COOLDOWN_S = 1.0, 60.0
 _COST_PER_SECOND = 2_000_000_000
-"""Converts adapter time to the cost units of a pass. A tenth of a second in adapters uses up one pass."""
+"""The cost units charged per second spent in an adapter. 0.1 s uses up the budget of one event processor pass."""
 _cooldowns: dict[str, tuple[Thread, float]] = {}
 """The timed-out thread and the end of the cooldown for each external system. Like threads, this is per process."""
 
 
 def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[int], None]) -> T:
-    """Call an adapter with a timeout, pass the cost of the call to `charge`, and return its result.
+    """Call an adapter function in a thread with a timeout, and return its result.
 
-    An exception from the call is raised again in the caller's thread.
+    The time that the call took is passed to `charge`, in cost units. An exception from the call is raised again in the
+    caller's thread.
 
     Raises:
-        ValueError: If the call times out, or if the external system is in its cooldown.
+        ValueError: If the call times out, or if the adapter is temporarily disabled after an earlier timeout.
     """
     late_thread, until_s = _cooldowns.get(system, (None, 0.0))
     if late_thread is not None and (late_thread.is_alive() or monotonic() < until_s):

@@ -27,7 +27,7 @@ _CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 
 @dataclass(frozen=True, slots=True, order=True)
 class SourceLocation:
-    """The location of a statement: the file name as it was given to the importer, and the number of its first line."""
+    """A position in a workflow file, for error messages: the file name as the user gave it, and a line number."""
 
     file: str
     number: int

@@ -55,9 +55,10 @@ class JobFile(NamedTuple):
 
 
 def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile]:
-    """Return the entries below a directory that match the names, including the contents of matching directories.
+    """List the files, directories and symlinks that match a job's declared paths, with the directories' contents.
 
-    Names that match nothing are ignored. The entries have no digests, and each one comes after its parent directory.
+    `names` are paths or patterns relative to `directory`. Those that match nothing are ignored. The entries have no
+    digests, and each one comes after its parent directory.
 
     Raises:
         TaskFailedError: If there are too many entries, or if one cannot be reproduced in another directory, such as a
@@ -78,7 +79,7 @@ def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile
 
 
 def collect_inputs(run_dir: Path, names: Sequence[str]) -> Sequence[JobFile]:
-    """Return a job's inputs like `collect_files`, but raise `TaskFailedError` if one is missing."""
+    """List a job's declared input files in the run directory, and raise `TaskFailedError` if one is missing."""
     for name in names:
         if not expand_glob(run_dir, name):
             raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} is not in the run directory")
@@ -86,7 +87,7 @@ def collect_inputs(run_dir: Path, names: Sequence[str]) -> Sequence[JobFile]:
 
 
 def validate_remote_files(files: Sequence[JobFile], names: Sequence[str]) -> Sequence[JobFile]:
-    """Filter a file list that came from another host down to the entries that match the names.
+    """Return those files of a remote host's listing that match the job's declared paths (`names`).
 
     The host is not trusted: it could list any number of files, with any path and at any depth.
     """
@@ -113,7 +114,7 @@ def expand_glob(directory: Path, name: str) -> Sequence[str]:
 
 
 def filter_by_names(files: Iterable[JobFile], names: Iterable[str]) -> list[JobFile]:
-    """Return the files that match one of the names or are inside a directory that does.
+    """Return the files that match one of the paths or patterns in `names`, or are inside a directory that does.
 
     Raises:
         OSError: If the path of a matching file leads outside the base directory.
@@ -132,7 +133,7 @@ def filter_by_names(files: Iterable[JobFile], names: Iterable[str]) -> list[JobF
 
 
 def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
-    """Return whether any path equals, contains or lies inside something that one of the names matches.
+    """Return whether any of `paths` equals, contains or lies inside a path that a pattern in `names` matches.
 
     Args:
         paths: Relative paths without wildcards.
@@ -174,7 +175,7 @@ def compute_fingerprint(directory: Path, name: str) -> str:
 def hash_file(
     directory: Path, file: JobFile, digest_cache: MutableMapping[StatSignature, str] | None = None
 ) -> JobFile:
-    """Return the entry with the file's current size, mode and SHA-256 digest.
+    """Return a copy of `file` with the current size, mode and SHA-256 digest of the file on disk.
 
     `digest_cache` remembers digests, so that an input shared by a thousand jobs is read only once.
 
@@ -218,7 +219,9 @@ def copy_files(source: Path, files: Iterable[JobFile], destination: Path) -> Ite
 
 
 def copy_if_identical(source: Path, name: str, directory: Path, file: JobFile) -> bool:
-    """Copy `source/name` to the path of `file` in `directory`, and return whether the copy matches `file`.
+    """Copy the file `source/name` to `file.name` in `directory`, and return whether the copy has the expected content.
+
+    `file` gives the expected size and digest.
 
     Raises:
         OSError: Only if the disk is full.
@@ -350,7 +353,7 @@ def _matches_glob(pattern: str, name: str) -> bool:
 
 
 def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
-    """Yield the entry for a file, or the entries for a directory and everything in it."""
+    """Yield a `JobFile` for a path and, if it is a directory, for everything in it."""
     with open_parent(directory, name) as parent_fd:
         first = _stat_entry(parent_fd, name)
     yield first
@@ -370,7 +373,7 @@ def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
 
 
 def _stat_entry(parent_fd: int, name: str) -> JobFile:
-    """Return the entry for a path, given a descriptor of its parent directory."""
+    """Describe the file, directory or symlink at a path as a `JobFile`, given a descriptor of its parent directory."""
     stats = os.stat(_get_basename(name), dir_fd=parent_fd, follow_symlinks=False)
     try:
         name.encode()
@@ -386,7 +389,7 @@ def _stat_entry(parent_fd: int, name: str) -> JobFile:
 
 
 def _normalize_mode(stats: os.stat_result) -> int:
-    """Return the permissions to use for every copy of an entry. The owner can always read and replace it."""
+    """Return the permissions for a copy of a job's file: those of the original, plus access for the owner."""
     return (stats.st_mode & 0o777) | (0o700 if stat.S_ISDIR(stats.st_mode) else 0o600)
 
 

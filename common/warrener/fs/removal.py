@@ -72,7 +72,7 @@ def _walk_stats(dir_fd: int, device: int, levels: int) -> Iterator[os.stat_resul
 
 
 def generate_trash_name() -> str:
-    """Return a unique name for an entry that `empty_trash` should remove."""
+    """Return a unique file name that marks a file or directory for deletion by `empty_trash`."""
     return f"{TRASH_PREFIX}{secrets.token_hex(8)}"
 
 
@@ -122,7 +122,10 @@ def _remove_entries(top_fd: int, on_file: FileCallback) -> bool:
 
 
 def _flatten_directory(top_fd: int, name: str, on_file: FileCallback) -> bool:
-    """Delete a directory's files, move its subdirectories to the top and remove it; return whether anything changed."""
+    """Remove one subdirectory of `top_fd`, and return whether anything changed.
+
+    Its files are deleted. Its own subdirectories are moved up into `top_fd`, where a later pass removes them.
+    """
     changed = False
     with suppress(OSError):
         with _open_for_removal(top_fd, name) as dir_fd:
@@ -134,7 +137,7 @@ def _flatten_directory(top_fd: int, name: str, on_file: FileCallback) -> bool:
 
 
 def _move_entries_out(dir_fd: int, top_fd: int, on_file: FileCallback) -> bool:
-    """Make one pass that deletes a directory's files and moves its subdirectories; return whether it made progress."""
+    """Delete a directory's files and move its subdirectories to `top_fd`, and return whether anything changed."""
     changed = False
     with os.scandir(dir_fd) as entries:
         for entry in entries:

@@ -32,7 +32,10 @@ class CleanupCandidate:
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """The rules that select items for removal. Each of the first three is independent, and `None` disables it."""
+    """The rules that select which files a site cleanup removes: by age, by total size, or by free disk space.
+
+    Each of these three rules is independent, and `None` disables it.
+    """
 
     older_than_s: float | None = None
     """Remove items that have been idle for at least this long."""
@@ -45,7 +48,7 @@ class RetentionPolicy:
 
 
 def get_default_retention(retention_s: float | None, disk_bytes: int) -> RetentionPolicy:
-    """Return a site's default policy.
+    """Return the cleanup policy that a site uses by default.
 
     If `retention_s` is set, items are removed at that age. Otherwise old items are removed only when the disk is nearly
     full.
@@ -57,7 +60,7 @@ def get_default_retention(retention_s: float | None, disk_bytes: int) -> Retenti
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """An item that was selected for removal, and the reason."""
+    """A run directory, environment or cached file that a site cleanup has selected for removal, and the reason."""
 
     candidate: CleanupCandidate
     reason: Literal["age", "size", "free space"]
@@ -66,7 +69,10 @@ class Removal:
 def select_removals(
     found: Iterable[CleanupCandidate], retention: RetentionPolicy, free_bytes: int
 ) -> Sequence[Removal]:
-    """Return the items to remove, longest idle first. `free_bytes` is the current free space on the site's disk."""
+    """Return the cleanup candidates that the policy says to remove, longest unused first.
+
+    `free_bytes` is the current free space on the site's disk.
+    """
     candidates = list(found)
     used_bytes = sum(candidate.size_bytes for candidate in candidates)
     removals: list[Removal] = []
@@ -129,7 +135,10 @@ class Cleaner(Protocol):
         ...
 
     def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
-        """Return the site's items. Items that cannot affect the result of `select_removals` may be omitted."""
+        """Return the site's run directories, environments and cached files as candidates for removal.
+
+        Those that cannot affect the result of `select_removals` may be omitted.
+        """
         ...
 
     def remove(self, removals: Sequence[Removal]) -> CleanupResult:

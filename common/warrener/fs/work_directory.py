@@ -126,7 +126,7 @@ class AttemptWorkDirectory:
 
     @property
     def is_committing(self) -> bool:
-        """Whether the commit of the outputs has started."""
+        """Whether the attempt has started to move its outputs into the run directory."""
         return _read_manifest(self.directory) is not None
 
     def commit_outputs(
@@ -179,7 +179,10 @@ class AttemptWorkDirectory:
             empty_trash(self._work_dir, lambda: None)
 
     def _replace_manifest(self, manifest: _OutputManifest, run_dir: Path) -> None:
-        """Record the new outputs, and remove the earlier ones, unless the task is a loop that builds on them."""
+        """Record which outputs this task now has in the run directory, and remove those left by its earlier executions.
+
+        In later iterations of a `repeat` loop, the earlier outputs are kept and stay in the record.
+        """
         directory, name = self._retained_dir.parent, f"{self._ref.n}{_MANIFEST_SUFFIX}"
         if (earlier := _read_manifest(directory, name)) is not None and manifest.iteration > 1:
             merged = dict(
@@ -195,7 +198,10 @@ class AttemptWorkDirectory:
         _write_manifest(directory, manifest, name)
 
     def roll_back_outputs(self, run_dir: Path, *, include_complete: bool = False) -> None:
-        """Undo a partial commit and restore the replaced files. With `include_complete`, undo a finished one too."""
+        """Move a partly committed set of outputs back out of the run directory, and restore the files they replaced.
+
+        With `include_complete`, the same is done if all outputs had been moved in.
+        """
         _roll_back_outputs(self.directory, run_dir, include_complete=include_complete)
 
     def remove(self) -> None:
@@ -213,7 +219,10 @@ class AttemptWorkDirectory:
         empty_trash(self._work_dir, lambda: None)
 
     def _retain(self, manifest: _OutputManifest) -> None:
-        """Keep what a rollback needs, without the job's scratch files and its copies of the inputs."""
+        """Move the attempt's directory to the site's `replaced` area, so that a later attempt can undo its outputs.
+
+        The job's scratch files and its copies of the inputs are not kept.
+        """
         if not _is_partial(self.directory, manifest):
             with suppress(FileNotFoundError):
                 self.files_dir.rename(self._work_dir / generate_trash_name())
@@ -281,9 +290,10 @@ def remove_stale_outputs(work_dir: Path, run_id: RunId, run_dir: Path, ranges: S
 
 
 def _list_recorded_names(directory: Path, exclude: Container[int]) -> set[str]:
-    """Return the paths that the other tasks of a run have recorded.
+    """Return the output paths recorded for all tasks of a run, except the task numbers in `exclude`.
 
-    Staging leaves a file in place if it has the right content, so a fingerprint does not show that two tasks need it.
+    These files must not be removed as stale. Two stage tasks can share a file with the same fingerprint, because
+    staging leaves a file in place if it has the right content.
     """
     others = (
         path
@@ -294,7 +304,11 @@ def _list_recorded_names(directory: Path, exclude: Container[int]) -> set[str]:
 
 
 def _add_iteration_to_loop(directory: Path, manifest: _OutputManifest, loop: Path) -> None:
-    """Add the outputs of a finished iteration to the entries of its loop. This can be repeated after a crash."""
+    """Save what is needed to undo a finished `repeat` iteration, in case its loop restarts from the beginning.
+
+    For each output, the `loop` directory keeps the file that the loop first replaced and the fingerprint of the latest
+    version. This function can be repeated after a crash.
+    """
     (directory / _LOOP_MARKER).mkdir(exist_ok=True)
     for number, name in enumerate(manifest.names):
         entry = loop / hashlib.sha256(os.fsencode(name)).hexdigest()
@@ -309,7 +323,10 @@ def _add_iteration_to_loop(directory: Path, manifest: _OutputManifest, loop: Pat
 
 
 def _undo_loop(loop: Path, run_dir: Path, work_dir: Path, *, last_attempt: int) -> None:
-    """Restore the files that the finished iterations of a loop have replaced, unless a later attempt has added one."""
+    """Restore the files in the run directory that the finished iterations of a `repeat` loop have replaced.
+
+    Nothing is restored if an attempt after `last_attempt` has already added an iteration.
+    """
     entries = {entry: manifest for entry in loop.glob("*") if (manifest := _read_manifest(entry)) is not None}
     if any(manifest.attempt > last_attempt for manifest in entries.values()):
         return

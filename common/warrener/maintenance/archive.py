@@ -58,7 +58,7 @@ class GzipMember(NamedTuple):
 
 
 def iter_intact_members(file: BinaryIO, start: int = 0) -> Iterator[GzipMember]:
-    """Yield the intact members from the offset `start` onwards. Any bytes between two of them are damaged."""
+    """Yield the undamaged members of a gzip file from the offset `start` onwards, skipping any damaged bytes."""
     while (header := _find_next_header(file, start)) is not None:
         member = _read_member(file, header)
         start = header + 1
@@ -68,7 +68,7 @@ def iter_intact_members(file: BinaryIO, start: int = 0) -> Iterator[GzipMember]:
 
 
 def find_intact_end(file: BinaryIO, start: int = 0) -> int:
-    """Return the offset at which the unbroken sequence of intact members that begins at `start` ends."""
+    """Return the offset at which a gzip file's undamaged data ends, reading consecutive members from `start`."""
     for member in iter_intact_members(file, start):
         if member.start > start:
             break
@@ -177,7 +177,7 @@ class ArchiveWriter:
             yield self._directory / f"{day}.{self._writer}{f'.{number}' if number > 1 else ''}{_SUFFIX}"
 
     def _try_append(self, path: Path, member: bytes) -> bool:
-        """Append a member to a file. Return `False` instead if the file is full or its end is damaged."""
+        """Append a gzip member to an archive file and return `True`, unless the file is full or its end is damaged."""
         with path.open("ab", buffering=0) as file, _lock_exclusively(file):
             size = file.seek(0, os.SEEK_END)
             if size >= _MAX_FILE_BYTES or not self._is_intact(path, size):
@@ -425,7 +425,10 @@ def _parse_file_name(path: Path) -> tuple[str, str, int]:
 
 
 def _write_all(file: FileIO, content: bytes) -> None:
-    """Write all of the content to an unbuffered file. A buffer would retry the write after a failure."""
+    """Write all of the content to an unbuffered file, continuing after partial writes.
+
+    The file is unbuffered because a buffer would repeat a failed write later.
+    """
     remaining = memoryview(content)
     while remaining:
         remaining = remaining[file.write(remaining) or 0 :]

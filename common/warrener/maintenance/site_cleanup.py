@@ -108,7 +108,7 @@ def _load_environment_usage(directory: Path) -> EnvironmentUsage:
 
 
 def _iter_matching_names(directory: Path, pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
-    """Yield the first group and the full name of each entry that matches. Other entries are not Warrener's."""
+    """Yield the pattern's first group and the full name for each directory entry whose name matches the pattern."""
     with suppress(FileNotFoundError), open_directory(directory) as dir_fd, os.scandir(dir_fd) as entries:
         for entry in entries:
             if match := pattern.fullmatch(entry.name):
@@ -206,7 +206,11 @@ class SiteCleaner:
         statuses: Mapping[RunId, RunStatusLike],
         min_age_s: float | None,
     ) -> CleanupCandidate | None:
-        """Return the candidate for a run, which is idle since the run ended or its files last changed."""
+        """Measure the size of a run's directories and how long they have been unused.
+
+        They count as unused since the run ended or its files last changed. The result is `None` if they are not yet
+        `min_age_s` old.
+        """
         status = statuses.get(run)
         over_s = float("inf") if status is None else status.finished_ago_s
         if min_age_s is not None and (over_s is None or over_s < min_age_s):
@@ -223,7 +227,10 @@ class SiteCleaner:
     def _scan_environment(
         self, used: EnvironmentUsage, statuses: Mapping[RunId, RunStatusLike], min_age_s: float | None
     ) -> CleanupCandidate | None:
-        """Return the candidate for an environment, which is idle since its last run ended."""
+        """Measure the size of an environment and the time since the last run that used it ended.
+
+        The result is `None` if it has not yet been unused for `min_age_s`.
+        """
         since: dict[RunId, float | None] = {
             run: statuses[run].finished_ago_s if run in statuses else _apply_unknown_run_delay(self._scanned_at_s - at)
             for run, at in used.uses.items()
@@ -243,7 +250,7 @@ class SiteCleaner:
         )
 
     def _scan_input(self, name: str) -> CleanupCandidate:
-        """Return the candidate for a cached input file, which is idle since its last use."""
+        """Measure the size of a cached input file and the time since its last use."""
         self._entries[name] = [(self._site.input_cache_dir, name)]
         usage = self._measure(self._entries[name])
         unneeded_s = None if self._is_in_use(name) else max(0.0, self._scanned_at_s - usage.changed_at_s)
@@ -351,7 +358,10 @@ def fetch_run_statuses(get_statuses: RunStatusLookup, runs: Collection[RunId]) -
 
 
 def _get_min_age_s(retention: RetentionPolicy) -> float | None:
-    """Return the shortest idle time at which an item can be removed, or `None` if every item's size matters."""
+    """Return the shortest idle time at which the policy can remove an item, so that newer ones need not be measured.
+
+    The result is `None` if the policy limits the total size, because every item must then be measured.
+    """
     if retention.max_bytes is not None:
         return None
     ages = [retention.older_than_s, None if retention.free_bytes is None else retention.min_age_s]
@@ -359,5 +369,5 @@ def _get_min_age_s(retention: RetentionPolicy) -> float | None:
 
 
 def _apply_unknown_run_delay(unneeded_s: float) -> float | None:
-    """Return the idle time of an item whose run is unknown, or `None` if it must still be kept."""
+    """Return the idle time of files whose run is not in the database, or `None` to keep them if it is under a week."""
     return unneeded_s if unneeded_s >= _UNKNOWN_RUN_RETENTION_S else None

@@ -23,7 +23,7 @@ _MAX_TAG_BYTES = 512
 
 
 class WakeupMessage(MessageBody):
-    """A notification to the leaders of these shards that the database has new work, such as a run or a run command.
+    """Notifies the schedulers that lead these shards that the database has new work, such as a run or a run command.
 
     The message is only a hint, because schedulers also poll the database.
     """
@@ -41,7 +41,7 @@ ResourceVector = Annotated[list[_Amount], Field(min_length=4, max_length=4)]
 
 
 class ReservationHint(MessageModel):
-    """A reservation of a worker's resources for one task.
+    """Tells other schedulers that a worker's resources are being kept free for one waiting task.
 
     The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.
     """
@@ -53,7 +53,7 @@ class ReservationHint(MessageModel):
 
 
 class QueueDemand(MessageModel):
-    """One scheduler's demand on a task queue: its slots in flight and the slots of its unblocked ready tasks."""
+    """The slots that one scheduler needs in a task queue, for its tasks in flight and those that could start now."""
 
     in_flight: Count
     ready: Count
@@ -91,12 +91,12 @@ class QueueDemand(MessageModel):
         return max(0, self.in_flight - self.in_reserve)
 
     def count_pinned_to_other_sites(self, site: str) -> int:
-        """Return how many of the slots in `queued` are pinned to sites other than the given one."""
+        """Return how many of the slots that ready tasks need can be provided only by sites other than the given one."""
         return sum(slots for pinned_site, slots in self.sites.items() if pinned_site != site)
 
 
 class SchedulerDemand(MessageBody):
-    """A scheduler's demand on each task queue. The message is advisory and is repeated frequently.
+    """A scheduler's broadcast of how many slots it needs in each task queue. It is advisory and repeated frequently.
 
     Schedulers use it to divide a queue's slots among themselves, multi-kind workers use it to divide their slots among
     kinds, and the autoscaler uses it to start and stop workers.

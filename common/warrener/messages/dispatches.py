@@ -94,9 +94,10 @@ class Dispatch(AttemptModel):
 
 
 class DispatchBatch(MessageBody):
-    """A batch of dispatches, which either all require a claim or are all direct.
+    """A signed message that tells a worker to run one or more attempts.
 
-    The header `signature` contains the signature of the entire body.
+    Either all of them need the scheduler's permission (a claim) before they start, or none does. The header `signature`
+    contains the signature of the entire body.
     """
 
     kind: Literal["dispatches/1"] = "dispatches/1"
@@ -113,7 +114,7 @@ class DispatchBatch(MessageBody):
 
 
 class ClaimGrant(AttemptModel):
-    """A reply that grants a claimed attempt to the worker.
+    """A scheduler's permission for a worker to run an attempt, in reply to the worker's request (claim).
 
     `seq` is the sequence number of the claim message. The lease starts at the time when that message was sent.
     """
@@ -128,7 +129,7 @@ class ClaimGrant(AttemptModel):
 
 
 class ClaimRejection(AttemptModel):
-    """A reply that rejects a claim.
+    """A scheduler's refusal of a worker's request (claim) to run an attempt.
 
     The worker discards the dispatch or, if `requeue` is true, returns it to the queue for another worker.
     """
@@ -139,7 +140,7 @@ class ClaimRejection(AttemptModel):
 
 
 class ReportReceipt(AttemptModel):
-    """A confirmation that the report of a claimed attempt is committed, so the worker can delete the report.
+    """A scheduler's confirmation that it has stored an attempt's result, so that the worker can delete its copy.
 
     `applied` is false if the report was late or did not come from the attempt's worker.
     """

@@ -50,7 +50,10 @@ class HeartbeatRequest(MessageBody):
 
 
 class HeldAttempt(AttemptModel):
-    """An attempt that a worker holds, with its claim token."""
+    """A heartbeat's entry for an attempt that the worker is running, or whose result is not yet acknowledged.
+
+    `token` proves that a scheduler granted the attempt to this worker.
+    """
 
     token: Token
     instance_id: InstanceIdText | None = None
@@ -59,7 +62,10 @@ class HeldAttempt(AttemptModel):
 
 
 class EndedInstance(AttemptModel):
-    """A worker instance that has exited, authenticated by the claim token of an attempt that it was granted."""
+    """A notice that one process (instance) of a worker has exited.
+
+    As proof, it carries the secret token that the process received when a scheduler granted it an attempt.
+    """
 
     instance_id: InstanceIdText
     token: Token
@@ -96,14 +102,14 @@ class HostAttributes(MessageModel):
 
 
 def get_worker_resources(attributes: HostAttributes | None, *, is_remote: bool) -> ResourceVector:
-    """Return a worker's resources other than slots. Those of a cluster or a remote host count as unlimited."""
+    """Return the cores, memory and GPUs that a worker offers. They are unlimited if unknown or if jobs run remotely."""
     if is_remote or attributes is None or not attributes.cores:
         return UNLIMITED_RESOURCES
     return ResourceVector(0, attributes.cores * 1000, attributes.memory_mib, attributes.gpus)
 
 
 class LostQueue(MessageModel):
-    """A task queue that was deleted from the broker. Earlier dispatches in it are lost unless they had started."""
+    """A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting in it."""
 
     task_queue: ShortString
     ago_s: float = Field(ge=0, le=86_400, allow_inf_nan=False)

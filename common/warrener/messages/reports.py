@@ -29,16 +29,16 @@ MAX_REPORT_BATCH_SIZE = 500
 
 
 class Claim(AttemptModel):
-    """A worker's request to run an attempt.
+    """A worker's request for a scheduler's permission to run an attempt that it has received.
 
-    `token` is set if the attempt came in a direct dispatch that was delayed or redelivered.
+    `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.
     """
 
     token: Token | None = None
 
 
 class ClaimBatch(MessageBody):
-    """A batch of claims from one worker, sent to the shard of the first claim.
+    """A worker's requests for permission to run attempts, sent together to the shard of the first attempt.
 
     `seq` numbers the claim messages of one worker instance.
     """
@@ -121,7 +121,7 @@ class LogBatch(MessageBody):
 
 
 class FullLogChunk(MessageModel):
-    """A chunk of one output stream in a full log."""
+    """A chunk of stdout or stderr from a job's untruncated log."""
 
     stream: Literal["stdout", "stderr"]
     text: str = Field(max_length=MAX_LOG_CHUNK_CHARS)

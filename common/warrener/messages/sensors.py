@@ -20,10 +20,10 @@ _Location = Annotated[str, Field(max_length=2_000)]
 
 
 class SensorCheck(MessageModel):
-    """One sensor check.
+    """A request for a worker to check once on a file, a URL or an external job that a task is waiting for.
 
-    `at` is the location of a file, a URL, or the ID of an external job. A check of type `end` kills the job first.
-    `job` is the job as it was launched.
+    `location` is the location of a file, a URL, or the ID of an external job. A check of type `end` kills the job
+    first. `job` is the job as it was launched.
     """
 
     type: Literal["file", "http", "job", "end"]

@@ -61,7 +61,10 @@ class SubmitKey:
 
 
 class ClaimKey:
-    """The secret from which claim tokens are derived. Only schedulers have it."""
+    """The secret from which schedulers derive the tokens that prove that an attempt was granted to a worker.
+
+    Only schedulers have it.
+    """
 
     def __init__(self, secret: bytes, restore_number: int = 0) -> None:
         self._secret = secret
@@ -70,7 +73,7 @@ class ClaimKey:
         self.direct_token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_direct_token)
 
     def for_restore(self, restore_number: int) -> ClaimKey:
-        """Return a key with the same secret for a different restore number."""
+        """Return the key to use after a database restore. It derives different tokens for each `restore_number`."""
         return ClaimKey(self._secret, restore_number)
 
     def _derive_claim_token(self, ref: AttemptRef, worker: WorkerName, instance_id: InstanceId) -> str:
@@ -125,7 +128,10 @@ class DispatchVerifier:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerKeys:
-    """All keys that a scheduler needs. `previous_claim_keys` holds the claim keys from before each restore."""
+    """All keys that a scheduler needs.
+
+    Restoring a backup changes the claim key, and `previous_claim_keys` holds the earlier ones.
+    """
 
     submit: SubmitKey
     claims: ClaimKey

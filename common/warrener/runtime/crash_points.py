@@ -44,7 +44,11 @@ _crash_action: Callable[[], None] = _exit_process
 
 
 def crash_point(name: str) -> None:
-    """Kill the process if this point is armed and has now been reached the configured number of times."""
+    """Mark a place at which a test can kill the process.
+
+    The process dies only if `arm` has selected this name, and the place has been reached the configured number of
+    times.
+    """
     global _hits_left  # noqa: PLW0603 - crash points are process-wide
     if name == _armed:
         _hits_left -= 1
@@ -53,10 +57,10 @@ def crash_point(name: str) -> None:
 
 
 def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
-    """Arm one crash point, or disarm the current one.
+    """Select the crash point at which a test wants the process to die, or clear the selection.
 
     Args:
-        point: `name` or `name:n`, or `None` to disarm.
+        point: `name`, `name:n` to die when the point is reached for the n-th time, or `None` for no crash.
         action: The function to call at the crash point. The default exits the process immediately.
 
     Raises:
@@ -83,5 +87,8 @@ def register_crash_points(points: dict[str, str]) -> None:
 
 
 def arm_from_environment() -> None:
-    """Arm the point named by `WARRENER_CRASH_AT`. Call this once, after all services have registered their points."""
+    """Make the process die at the crash point that `WARRENER_CRASH_AT` names, if it is set.
+
+    Call this once, after all services have registered their points.
+    """
     arm(os.environ.get(CRASH_AT_VARIABLE))

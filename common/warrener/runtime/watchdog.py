@@ -55,7 +55,10 @@ class WatchdogConfig:
 
 
 class BrokerWatchdog:
-    """Monitors one service's connections to the broker. `service_name` becomes part of the probe queue's name."""
+    """Detects broker connections that look healthy but deliver nothing, by sending itself periodic probe messages.
+
+    `service_name` becomes part of the probe queue's name.
+    """
 
     def __init__(self, broker: Broker, service_name: str, rng: Random, config: WatchdogConfig | None = None) -> None:
         self._broker, self._service_name, self._rng = broker, service_name, rng
@@ -193,7 +196,7 @@ async def monitor_service(
 
 
 async def _run_watchdog(watchdog: BrokerWatchdog, service: str, settings: Settings) -> None:
-    """Run the watchdog. If it gives up, allow the service the same stop timeout as after a signal."""
+    """Run the broker watchdog. If it gives up on the broker, stop the service, by force after its stop timeout."""
     try:
         await watchdog.run()
     except BaseExceptionGroup as group:

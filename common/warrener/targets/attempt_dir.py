@@ -225,9 +225,10 @@ def create_attempt_dir(
 def _build_polling_records(
     stop_poll_interval_s: float | None, event_file: Path | None, lease_dir: FailoverLeaseDirectory | None
 ) -> list[str]:
-    """Return the spec records for a runner that its worker cannot signal.
+    """Return the entries of the `spec` file that tell a job's runner how to communicate through files.
 
-    They specify which files to poll, how often, and where to announce that the job has finished.
+    They are needed if the worker cannot signal the runner. They specify which files to poll, how often, and where to
+    announce that the job has finished.
     """
     records = [] if stop_poll_interval_s is None else [f"stop_poll_interval_s={stop_poll_interval_s}"]
     if lease_dir is not None and lease_dir.orphan_after_s is not None:
@@ -290,7 +291,8 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
 
 
 def _compute_process_marker(output: Path) -> int:
-    """Return the number that identifies the processes of the attempt with this output file."""
+    """Derive from an attempt's output path the number with which its processes are marked, so that they can be found.
+    """
     return int.from_bytes(hashlib.sha256(os.fsencode(output)).digest()[:7], "big")
 
 
@@ -336,13 +338,13 @@ def iter_attempts(attempts: Path) -> Iterator[JobHandle]:
 
 
 def _read_metadata(directory: Path) -> str:
-    """Return the job's metadata, which is the last record of the spec. Damaged metadata is returned as it is."""
+    """Return the metadata that the worker stored with a job in its `spec` file, even if the text is damaged."""
     spec = _read_file(directory, "spec", _MAX_SPEC_BYTES) or b""
     return spec.rpartition(b"\0metadata=")[2].rstrip(b"\0").decode(errors="replace")
 
 
 def _read_lease(directory: Path) -> float:
-    """Return when the lease expires. A damaged lease counts as expired."""
+    """Return when an attempt's lease expires on the boot-time clock, or 0 (expired) if its lease file is damaged."""
     try:
         until_s, boot_id = (_read_file(directory, "lease") or b"").decode().split()
         return float(until_s) if boot_id == get_boot_id() else 0.0  # A reboot resets the boot-time clock.
@@ -352,7 +354,7 @@ def _read_lease(directory: Path) -> float:
 
 
 def write_lease(directory: Path, until_s: float) -> None:
-    """Replace the lease file. The runner rereads it when the last lease that it read expires."""
+    """Write a new expiry time to an attempt's lease file. The runner rereads the file when the old time is reached."""
     _write_file(directory, "lease", _encode_lease(until_s))
 
 
@@ -361,7 +363,10 @@ def _encode_lease(until_s: float) -> bytes:
 
 
 def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
-    """Return the attempt's runner. If the attempt never had one, prevent any runner from starting."""
+    """Return the process that supervises an attempt (its runner).
+
+    If the attempt never had one, a placeholder is recorded and returned, which prevents any runner from starting later.
+    """
     record = _read_runner_record(directory)
     if record is not None:
         return record
@@ -385,7 +390,10 @@ def parse_runner_record(text: bytes) -> ProcessIdentity | None:
 
 
 def _read_runner_record(directory: Path) -> ProcessIdentity | None:
-    """Return the recorded runner, or `None` if there is none or it is a live process in another working directory."""
+    """Return the process that an attempt's `runner` file names, or `None` if the file is missing or invalid.
+
+    A file that names a live process with another working directory counts as invalid.
+    """
     record = parse_runner_record(_read_file(directory, "runner") or b"")
     return None if record is None or (is_alive(record) and not has_working_dir(record, directory)) else record
 
@@ -406,7 +414,10 @@ def _has_recent_heartbeat(directory: Path) -> bool:
 
 
 def has_runner(directory: Path) -> bool:
-    """Return whether a runner has, or may have had, the attempt. A missing `runner` file alone proves nothing."""
+    """Return whether a runner process has started, or may have started, for an attempt.
+
+    A job can delete the `runner` file, so only the `unstarted` file or a missing directory proves that none has.
+    """
     return os.path.lexists(directory / "runner") or _may_have_started(directory)
 
 

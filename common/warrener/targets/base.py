@@ -132,7 +132,10 @@ class Job:
 
 
 def reject_target_config(job: Job) -> None:
-    """Raise `TaskFailedError` if a job has a `config`. A target without settings must not silently ignore them."""
+    """Raise `TaskFailedError` if a job has target-specific settings (`config`).
+
+    Targets that have no settings call this, so that they do not silently ignore any.
+    """
     if job.config:
         message = "the targets file has a `config` for the job's target, but the worker has a different type of target"
         raise TaskFailedError(FailureCause.REJECTED, f"{message}; run `warrener admin targets check` on its host")
@@ -381,7 +384,7 @@ class RemoteFileStore(Protocol):
 
 
 class ActiveWorkerRecord(NamedTuple):
-    """The latest record that the active worker wrote at the target.
+    """The latest heartbeat record that the active one of several workers with the same name wrote at their target.
 
     `token` is a fencing token that counts how often a worker with this name has become active. It is 0 if none has.
     """

@@ -36,7 +36,7 @@ FENCED_RETRY_S = 30.0
 
 
 class FailoverLeaseDirectory:
-    """One process's view of the failover directory for a worker name.
+    """A directory at the target through which workers with the same name elect the active one.
 
     `orphan_after_s` is how long a job keeps running after the active worker's last heartbeat. `None` means no limit.
     """
@@ -70,7 +70,7 @@ class FailoverLeaseDirectory:
             raise FencedError("another worker with this name has taken over its jobs")
 
     def is_fenced(self) -> bool:
-        """Return whether another process has become active.
+        """Return whether another process has replaced this one as the active worker.
 
         If the directory is unreadable, the result is `False`. That is safe, because nothing can be modified then
         either.
@@ -84,7 +84,10 @@ class FailoverLeaseDirectory:
         return False
 
     async def is_fenced_now(self) -> bool:
-        """Like `is_fenced`, but using a check that starts after this call. Concurrent callers share one check."""
+        """Return whether another process has replaced this one as the active worker, without blocking the event loop.
+
+        The check always starts after this call. Concurrent callers share one check.
+        """
         if self._next_check is None:
             self._next_check = asyncio.create_task(self._check_fenced())
         return await asyncio.shield(self._next_check)
@@ -169,7 +172,7 @@ class FailoverLeaseDirectory:
 
 
 def _append(directory: int, data: bytes) -> None:
-    """Append to the record so that its content changes. Readers ignore trailing spaces."""
+    """Append bytes to the heartbeat file, so that its content changes. Readers ignore trailing spaces."""
     file = open_for_append("heartbeat", dir_fd=directory)
     try:
         os.write(file, data)

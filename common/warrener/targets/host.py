@@ -121,7 +121,7 @@ def _supports_hard_links(directory: Path) -> bool:
 
 
 def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[Finding]:
-    """Yield the findings for the job directory and the clock of the target's host."""
+    """Check a job host's disk space, hard link support, directory permissions and clock, and yield the results."""
     subject = "job directory"
     files = "" if facts.free_files is None else f", with room for {facts.free_files:,} more files"
     space = f"{root} has {format_size(facts.free_bytes)} free{files}; a quota may allow less"

@@ -297,7 +297,8 @@ class LocalTarget:
             send_signal(runner, signal.SIGKILL)
 
     async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
-        """Start a runner, and wait until it or another runner has claimed the attempt."""
+        """Start a runner process for an attempt, and wait until it, or a competing runner, has taken charge of the job.
+        """
         reply = b""
         for _ in range(2):  # Try twice, because the fork server may die while handling the request.
             reply = await self._fork_runner(directory, job)
@@ -346,7 +347,7 @@ def _reject_cluster_options(job: Job) -> None:
 def _prepare_attempt(
     directory: Path, job: Job, metadata: str, cgroups: CgroupManager | None, lease_dir: FailoverLeaseDirectory | None
 ) -> bool:
-    """Create the attempt directory and cgroups, and return whether a runner has already claimed the attempt."""
+    """Create an attempt's directory and cgroups if needed, and return whether a runner process already has the job."""
     if disk.has_runner(directory):
         return True
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()

@@ -75,7 +75,8 @@ class CrossSiteStager(AsyncCloseable, Protocol):
         ...
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Release the files of cross-site jobs from earlier worker processes, except for the `active` attempts."""
+        """Clean up the files that earlier worker processes left for cross-site jobs, except for the `active` attempts.
+        """
         ...
 
     async def check(self) -> Sequence[Finding]:
@@ -180,7 +181,9 @@ class TargetProvider(ABC, AsyncCloseable):
 
     @classmethod
     def create_cross_site_stager(cls, settings: Settings, worker: WorkerName) -> CrossSiteStager:
-        """Return the stager for `WARRENER_OTHER_SITES`, whose URLs have the name of this plug-in as their scheme.
+        """Create the object that copies jobs' files to and from the sites listed in `WARRENER_OTHER_SITES`.
+
+        It is called on the plug-in whose name is the scheme of those sites' URLs.
 
         Raises:
             InvalidSettingsError: If this type of target cannot reach other sites, which is the default.

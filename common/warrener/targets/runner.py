@@ -225,7 +225,8 @@ class UsageMonitor:
 
 
 class OrphanDetector:
-    """Detects that a remote job has lost its worker. The active worker's record keeps changing while it is alive."""
+    """Detects that no worker monitors a remote job any more, because the worker's heartbeat file has stopped changing.
+    """
 
     def __init__(self, file: str, orphan_after_s: float) -> None:
         self._file, self._orphan_after_s = file, orphan_after_s
@@ -233,7 +234,10 @@ class OrphanDetector:
         self._last_change = self._next = time.monotonic()
 
     def is_orphaned(self, now: float) -> bool:
-        """Check the record if a check is due, and return whether it has been unchanged for too long."""
+        """Return whether the worker's heartbeat file has been unchanged for too long.
+
+        The file is read only at intervals.
+        """
         if now < self._next:
             return False
         # Add jitter, because many runners start at the same time.
@@ -311,7 +315,10 @@ class JobRunner:
             self._write_end_event()
 
     def _run_part(self, part: str) -> int:
-        """Run one step until all of its processes have exited, and return its exit code. A stop skips the step."""
+        """Run the job's `before`, `main` or `after` command until all of its processes exit, and return its exit code.
+
+        The command is not started if the job has been stopped.
+        """
         self._status = self._kill_at = None
         self._check_stop(signalled=False)
         self._check_deadlines(time.monotonic())
@@ -333,7 +340,10 @@ class JobRunner:
         return _quote_json(self._stop_reason or self._error)
 
     def _run_after(self, *, ran: bool) -> None:
-        """Run the `after` step with its own timeout. The main step's result is reported, unless the job is stopped."""
+        """Run the job's `after` command with its own timeout.
+
+        The job's reported result remains that of the earlier command, unless the job is stopped during this one.
+        """
         if self._stop_reason not in (None, "timeout"):
             return
         end = self._status, self._started, self._ended, self._stop_reason, self._error
@@ -439,7 +449,7 @@ class JobRunner:
         return bool(chunk)
 
     def _drain(self, pipe: int) -> None:
-        """Record the rest of a pipe after its writers have exited, without waiting for other processes that hold it."""
+        """Log the output that is left in a pipe after a command has exited, without waiting for the pipe to close."""
         assert self._recorder is not None
         end = time.monotonic() + 1.0
         try:
@@ -742,7 +752,7 @@ def reserve_space() -> int:
 
 
 def write_reserved(file: int, name: str, text: str) -> bool:
-    """Write a text to the reserved file and give the file a name; return whether that succeeded."""
+    """Write a text to the unnamed file from `reserve_space`, link it as `name`, and return whether that succeeded."""
     data = text.encode()
     if file < 0 or len(data) > END_BYTES:
         return False
@@ -794,7 +804,7 @@ def send_signal(pid: int, number: int) -> None:
 
 
 def touch_heartbeat() -> None:
-    """Update the heartbeat for the site's other hosts, which cannot see this process."""
+    """Update the modification time of the `runner` file, which shows other hosts that this process is still alive."""
     try:
         os.utime("runner")
     except OSError:
@@ -802,7 +812,11 @@ def touch_heartbeat() -> None:
 
 
 def claim_attempt() -> str:
-    """Claim the attempt and return this runner's record, or an empty string if another runner has claimed it."""
+    """Register this process as the attempt's only runner, by creating the `runner` file.
+
+    Returns:
+        The content of that file, or an empty string if another runner was first.
+    """
     try:
         os.lstat("unstarted")
     except FileNotFoundError:

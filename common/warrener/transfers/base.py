@@ -79,9 +79,9 @@ class SourceFile:
 
     @property
     def remote_mode(self) -> int:
-        """The permissions for a remote copy.
+        """The permissions for a copy of the file on a remote host: the source's, without group and world write.
 
-        They omit group and world write, because our umask does not apply there.
+        These bits are removed here because the worker's umask does not apply on that host.
         """
         return self.mode & 0o755
 
@@ -92,7 +92,7 @@ TransferObserver = Callable[[SourceFile], SourceFile]
 
 @dataclass(frozen=True, slots=True)
 class ManifestEntry:
-    """A file in a manifest: its path relative to the directory, and the metadata that its host reports."""
+    """One file in the listing of a directory to transfer: its relative path, and the metadata that its host reports."""
 
     path: str
     size_bytes: int
@@ -200,7 +200,7 @@ class Transfer(ABC):
 
 
 class WritableTransfer(Transfer):
-    """Reads and writes single files."""
+    """A transfer plug-in that can write single files as well as read them."""
 
     @abstractmethod
     async def store(self, source: SourceFile, location: str) -> TransferredFile:
@@ -220,7 +220,7 @@ class WritableTransfer(Transfer):
 
 
 class DirectoryTransfer(WritableTransfer):
-    """Reads and writes single files and whole directories.
+    """A transfer plug-in that can read and write whole directories as well as single files.
 
     A directory is first written to a hidden staging directory, which is committed once all files have arrived. A method
     may raise `TransferInterruptedError`, after which the directory transfer waits and resumes.

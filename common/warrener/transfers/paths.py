@@ -83,7 +83,10 @@ def confine_to_run_dir(runs: Path, path: Path) -> ConfinedPath:
 
 
 def find_containing_root(roots: Sequence[Path], path: str) -> ConfinedPath | None:
-    """Confine an absolute path to the first root that is a textual prefix of it, or return `None` if none is."""
+    """Return an absolute path as a `ConfinedPath` below the first root that contains it, or `None` if none does.
+
+    The comparison is textual: symlinks in `path` are not resolved.
+    """
     for root in roots:
         for spelling in (str(root.absolute()), str(root.resolve())):
             prefix = spelling.rstrip("/") + "/"

@@ -68,7 +68,7 @@ class AttemptRunner:
         _finalize(attempt)
 
     def start_lightweight(self, attempt: ActiveAttempt, on_finished: Callable[[ActiveAttempt], None]) -> bool:
-        """Start an attempt without an asyncio task of its own, and return whether the executor supports that.
+        """Try to start an attempt without creating an asyncio task for it, and return whether it was started.
 
         `on_finished` is called once the result is set. If the worker is shutting down, it may be called for an
         unfinished attempt.
@@ -200,7 +200,10 @@ def _has_exceeded_timeout(attempt: ActiveAttempt) -> bool:
 
 
 def _is_current_task(attempt: ActiveAttempt) -> bool:
-    """Return whether the attempt's asyncio task is running. It is not if it is being discarded with its loop."""
+    """Return whether the calling code is running in the attempt's own asyncio task.
+
+    That is not the case when Python discards the task's coroutine together with its event loop.
+    """
     try:
         return asyncio.current_task() is attempt.task
     except RuntimeError:

@@ -68,7 +68,7 @@ class RecentAttemptSet:
 
 
 class LingeringThreadTracker:
-    """Tracks the tasks whose stopped attempt still has a running thread, and defers their new dispatches."""
+    """Holds back a task's new attempts while the thread of its earlier, stopped attempt is still running."""
 
     def __init__(self) -> None:
         self._deferred: dict[TaskRef, list[PendingDispatch]] = {}
@@ -85,7 +85,8 @@ class LingeringThreadTracker:
         thread.add_done_callback(notify)
 
     def defer(self, item: PendingDispatch) -> bool:
-        """Defer a dispatch if its task has a lingering thread, and return whether it was deferred."""
+        """Hold back a dispatch if a stopped attempt of its task still has a running thread, and return whether it does.
+        """
         deferred = self._deferred.get(item.ref.task) if self._deferred else None
         if deferred is None:
             return False
@@ -173,7 +174,10 @@ class AttemptManager:
         return True
 
     def _handle_duplicate(self, item: PendingDispatch) -> bool:
-        """Return whether a dispatch must not start now, because it is a duplicate or has been deferred."""
+        """Discard a duplicate dispatch or postpone a blocked one, and return whether either was done.
+
+        A dispatch is blocked while the thread of a stopped attempt of the same task is still running.
+        """
         ref = item.ref
         attempt = self._active.get(ref)
         if attempt is not None and attempt.batches and not attempt.claimed:
@@ -227,7 +231,7 @@ class AttemptManager:
             self.start_pending()
 
     def _release_slots(self, dispatch: Dispatch, attempt: ActiveAttempt | None) -> None:
-        """Release an attempt's slots, either now or when its lingering thread exits."""
+        """Free an attempt's slots. If it left a thread that could not be stopped, free them when that thread exits."""
         if attempt is None or attempt.assignment.lingering_thread is None:
             self._slots.release(dispatch)
         else:
@@ -250,7 +254,7 @@ class AttemptManager:
             self._journal.remove(attempt)
 
     async def _claim(self, item: PendingDispatch) -> ActiveAttempt | None:
-        """Claim an attempt, and return it if it may start."""
+        """Request a scheduler's permission to run a dispatched attempt, and return the attempt if it may start."""
         dispatch = item.dispatch
         reply: GrantedClaim | ClaimRejection | None = None
         try:
@@ -301,7 +305,8 @@ class AttemptManager:
         return attempt
 
     def _finish_claimed(self, attempt: ActiveAttempt) -> None:
-        """Spool the attempt's report, or drop the attempt if it now belongs to another worker."""
+        """Queue a finished attempt's report for storage and delivery, or drop it if another worker now has the attempt.
+        """
         self._leases.release(attempt)
         self._forget(attempt)
         if attempt.result is None:
@@ -348,7 +353,7 @@ class AttemptManager:
             raise
 
     async def _run_direct_in_task(self, attempt: ActiveAttempt) -> None:
-        """Run a direct call that needs a thread or a process."""
+        """Run a function call that needs no claim in its own asyncio task, because it uses a thread or a subprocess."""
         try:
             await self._runner.execute(attempt)
         finally:
@@ -408,7 +413,10 @@ class AttemptManager:
                 self._schedule_long_call_poll()
 
     async def _lease_long_call(self, attempt: ActiveAttempt) -> None:
-        """Request a lease for a running call, retrying until a scheduler answers."""
+        """Request a lease for a function call that started without one and is still running, until a scheduler answers.
+
+        The call is stopped if the lease is refused or arrives too late.
+        """
         reply = None
         while reply is None:
             reply = await self._claims.claim(attempt.dispatch)

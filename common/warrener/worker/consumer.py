@@ -36,7 +36,7 @@ _CALL_SLOT_WAIT_S = 0.5
 _MULTI_SLOT_WAIT_S = 5.0
 _INITIAL_BACKOFF_S = 5.0
 _MAX_BACKOFF_S = 12.0
-"""This stays below 15 s including jitter, so that schedulers still count the slots of a worker that is backing off."""
+"""The longest pause after unanswered claims. With jitter it stays below 15 s, so schedulers still count the slots."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -88,7 +88,7 @@ class DispatchConsumer:
             await self._subscription.close()
 
     def on_claim_result(self, answered: bool) -> None:  # noqa: FBT001 - used as a callback
-        """Record whether a claim was answered. If it was not, stop consuming for a while."""
+        """Record whether a scheduler answered a request to run an attempt. If none did, pause taking new dispatches."""
         if answered:
             self._unanswered_count = 0
         elif not self._backing_off:
@@ -98,7 +98,10 @@ class DispatchConsumer:
             self._instance.spawn(self._back_off())
 
     def cancel_backoff(self) -> None:
-        """End the backoff early. This is called on a heartbeat request, which suggests that a scheduler has started."""
+        """Resume taking dispatches early, if that was paused because no scheduler answered.
+
+        This is called on a heartbeat request, which suggests that a scheduler has started.
+        """
         self._wakeup.set()
 
     def _on_lost(self, queue: str) -> None:
@@ -178,10 +181,11 @@ class DispatchConsumer:
             await self._resume("full")
 
     async def _wait_for_slots(self, need: int) -> None:
-        """Wait up to 5 s for `need` free slots, and then for at least one.
+        """Wait up to 5 s until `need` slots are free, and then as long as necessary until at least one is.
 
-        The requeued dispatch is at the head of its queue, so it would otherwise come straight back. The wait is
-        limited, because another worker may take it and the next dispatch may need fewer slots.
+        This follows the requeuing of a dispatch that needs these slots. It is at the head of its queue, so it would
+        otherwise come straight back. The wait is limited, because another worker may take it and the next dispatch may
+        need fewer slots.
         """
         self._slots.expect(need)
         await wait_for_event(self._slots.has_capacity, _MULTI_SLOT_WAIT_S)

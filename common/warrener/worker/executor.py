@@ -176,7 +176,7 @@ class RecoverableExecutor(Protocol):
     enforces_lease: bool
 
     async def extend_lease(self, assignment: Assignment) -> None:
-        """Apply a new value of `assignment.lease_until_s`."""
+        """Let the running work continue until the new expiry time in `assignment.lease_until_s`."""
         ...
 
     async def recover(self) -> Sequence[Assignment]:

@@ -47,18 +47,18 @@ _POLLS_PER_LEASE: Final = 6
 
 
 def get_poll_interval_s(lease_s: float) -> float:
-    """Return the interval between a standby's polls, and between the active worker's updates."""
+    """Return how often the active worker renews its failover lease, which is also how often a standby checks it."""
     return lease_s / _POLLS_PER_LEASE
 
 
 def get_active_period_s(lease_s: float) -> float:
-    """Return how long a worker may act as the active one after the start of its last successful update."""
+    """Return how long a worker may keep acting as the active one after it began its last successful lease renewal."""
     return lease_s * 2 / 3
 
 
 @dataclass(frozen=True, slots=True)
 class FailoverDetector:
-    """Counts the consecutive polls in which a standby found the lease record unchanged."""
+    """Lets a standby worker detect that the active worker is dead, by counting polls that find its record unchanged."""
 
     last_record: object = None
     unchanged_polls: int = 0
@@ -74,7 +74,10 @@ class FailoverDetector:
 
 
 class ActiveWorkerState(MessageModel):
-    """The record that the active worker writes. `token` is its fencing token, and `count` grows with every write."""
+    """The record that the active worker keeps rewriting at the target, to show its standbys that it is alive.
+
+    `token` is its fencing token, and `count` grows with every write.
+    """
 
     token: int = 0
     count: int = 0
@@ -90,7 +93,8 @@ class ActiveWorkerState(MessageModel):
 
     @classmethod
     def parse(cls, text: str) -> ActiveWorkerState:
-        """Parse a record. A corrupt record gives a state whose token matches no worker."""
+        """Parse the record from JSON. If it is corrupt, return one with the fencing token -1, which matches no worker.
+        """
         try:
             return cls.model_validate_json(text)
         except ValidationError:
@@ -105,7 +109,7 @@ class ActiveWorkerState(MessageModel):
 
 
 class FailoverCoordinator:
-    """Acquires and holds the active role for a worker name at the target."""
+    """Makes this worker the only active one among the workers with its name, by holding a lease at their target."""
 
     def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
         self._store, self._clock, self._name = store, clock, name
@@ -125,7 +129,10 @@ class FailoverCoordinator:
         return self._standby_hosts
 
     def create_spool(self, directory: Path) -> DirectorySpool:
-        """Return a spool that also stores instance tokens at the target."""
+        """Return the worker's local storage, extended to also save the identity proofs of its processes at the target.
+
+        A standby on another host needs these proofs to tell the schedulers that this process has ended.
+        """
         return _FailoverSpool(directory, self)
 
     @asynccontextmanager
@@ -219,17 +226,20 @@ class FailoverCoordinator:
                 await self._renew()
 
     def list_instances(self) -> Sequence[EndedInstance]:
-        """Return the tokens of earlier worker instances."""
+        """Return the identity proofs of this worker's earlier processes, as stored in the record at the target."""
         return self._record.instances
 
     async def save_instance(self, instance: EndedInstance) -> None:
-        """Store the token of a worker instance at the target."""
+        """Store a worker process's identity proof at the target, so that its successor can prove that it has ended."""
         others = [saved for saved in self._record.instances if saved.instance_id != instance.instance_id]
         self._record = self._record.model_copy(update={"instances": [*others, instance][-MAX_ENDED_INSTANCES:]})
         await self._renew()
 
     def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
-        """Forget the tokens of these worker instances."""
+        """Remove the identity proofs of these worker processes from the record.
+
+        The next lease renewal writes the change.
+        """
         others = [saved for saved in self._record.instances if saved.instance_id not in instance_ids]
         self._record = self._record.model_copy(update={"instances": others})
 

@@ -192,7 +192,7 @@ class WorkerConfig:
 
 
 class WorkerInstance:
-    """What the components of a worker share: its identity, its main dependencies, a publisher and asyncio tasks."""
+    """The objects that all components of a running worker share: identity, broker, clock, publisher and task group."""
 
     def __init__(self, identity: WorkerIdentity, dependencies: WorkerDependencies) -> None:
         self.identity, self.clock, self.rng = identity, dependencies.clock, dependencies.rng

@@ -24,7 +24,10 @@ from warrener.worker.results import AttemptResult
 
 @dataclass(slots=True, eq=False)
 class DispatchDelivery:
-    """A broker delivery with a batch of dispatches. It is acknowledged when all are done, or requeued as a whole."""
+    """A received broker message that contains several dispatches.
+
+    The message is acknowledged when all of them are done, or is requeued as a whole.
+    """
 
     delivery: Delivery
     subscription: Subscription
@@ -38,7 +41,7 @@ class DispatchDelivery:
 
 
 async def ack_finished_deliveries(batches: Iterable[DispatchDelivery]) -> None:
-    """Mark one dispatch of each delivery as done, and acknowledge the deliveries that have none left."""
+    """Count one more dispatch as done in each of these broker messages, and acknowledge those that are complete."""
     done: list[DispatchDelivery] = []
     for batch in batches:
         batch.remaining -= 1
@@ -49,7 +52,10 @@ async def ack_finished_deliveries(batches: Iterable[DispatchDelivery]) -> None:
 
 
 async def requeue_deliveries(batches: Iterable[DispatchDelivery]) -> None:
-    """Return deliveries to their queue. The next worker sees them as redelivered, and claims before it runs them."""
+    """Return broker messages with unfinished dispatches to their queue.
+
+    The next worker sees them as redelivered, and therefore requests a scheduler's permission before it runs them.
+    """
     unfinished = [batch for batch in batches if not batch.requeued and batch.remaining > 0]
     for batch in unfinished:
         batch.requeued = True

@@ -135,9 +135,10 @@ class SlotPool:
         return None
 
     def remove_waiting(self) -> list[DispatchDelivery]:
-        """Remove the waiting dispatches, and return their deliveries so that they can be requeued.
+        """Remove the dispatches that are waiting for a slot, and return their broker messages for requeuing.
 
-        The rest of a direct batch that has already started is kept, because requeuing it could run its calls twice.
+        If some calls of a message have already started without a claim, its other calls are kept, because requeuing the
+        message could run calls twice.
         """
         batches: dict[int, DispatchDelivery] = {}
         self._waiting_slots = 0
@@ -156,7 +157,7 @@ class SlotPool:
         return self._get_required_slots(queue[0].dispatch) if queue else 1
 
     def expect(self, need: int) -> None:
-        """Make `has_capacity` require room for a dispatch that needs this many slots."""
+        """Make the `has_capacity` event stay clear until there is room for a dispatch that needs `need` slots."""
         self._expected = need
         self.update_capacity()
 
@@ -181,11 +182,11 @@ class SlotPool:
 
     @property
     def offered(self) -> int:
-        """The number of slots that schedulers may rely on, excluding those that are about to be given up."""
+        """The number of slots that the worker advertises to schedulers, excluding those that it is about to give up."""
         return min(self.count, self.target_count)
 
     def release_surplus(self) -> int:
-        """Give up the free slots above the target count, and return how many there were."""
+        """Shrink the pool towards `target_count` by removing free slots, and return how many were removed."""
         surplus = max(0, min(self.count - self.target_count, self.free))
         self.grow(-surplus)
         return surplus
@@ -207,5 +208,5 @@ class SlotPool:
 
 
 def is_direct(item: PendingDispatch) -> bool:
-    """Return whether a dispatch may start without a claim."""
+    """Return whether a dispatched function call may start immediately, without a scheduler's permission (a claim)."""
     return item.batch.direct and item.dispatch.token is not None

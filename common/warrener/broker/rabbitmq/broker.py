@@ -214,7 +214,10 @@ class RabbitMQBroker(AsyncCloseable):
         self._subscriptions.pop(subscription, None)
 
     def _register_queues(self, queues: Iterable[QueueDeclaration]) -> list[QueueDeclaration]:
-        """Record which of the queues reject messages when full, because the broker's nack does not name the queue."""
+        """Record which of the queues reject messages when they are full, and return all the queues as a list.
+
+        The record is used for error messages, because the broker's rejection (nack) does not name the queue.
+        """
         queue_list = list(queues)
         self._rejecting_queues.update(
             (binding, queue) for queue in queue_list if queue.rejects_when_full for binding in queue.bindings

@@ -94,10 +94,13 @@ _INITIAL_BACKOFF_S = 0.1
 _MAX_BACKOFF_S = 3.0
 _CLOSE_TIMEOUT_S = 5.0
 _CONNECT_TIMEOUT_S = 5.0
-"""Kept short, so that an attempt made during a network outage does not delay reconnecting after the outage."""
+"""The timeout of one connection attempt. It is short, so that reconnecting after a network outage is not delayed."""
 _LIVENESS_INTERVAL_S = 1.0
 _MAX_MISSED_HEARTBEATS = 3
-"""The broker sends two heartbeats per interval. aiormq's own check has a longer timeout and runs rarely."""
+"""The number of silent heartbeat intervals after which a connection counts as lost.
+
+The broker sends two heartbeats per interval. aiormq's own check has a longer timeout and runs rarely.
+"""
 _MIN_IDLE_TIMEOUT_S = 5.0
 _LAST_FRAME_TIME_ATTR = "_Connection__last_frame_time"
 
@@ -144,7 +147,10 @@ class ReconnectingConnection(Generic[T]):
         return self._connected.is_set()
 
     async def get(self) -> T:
-        """Wait until the connection is open and return its resource. The caller must apply a timeout."""
+        """Wait until the connection is open, and return the object that `prepare` created for it, such as a channel.
+
+        The caller must apply a timeout.
+        """
         while self._resource is None:
             await self._connected.wait()
         return self._resource

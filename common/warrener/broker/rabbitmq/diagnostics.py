@@ -151,10 +151,10 @@ async def _inspect_queue(connection: AbstractConnection, name: str) -> QueueDiag
 
 
 async def _try_round_trip(connection: AbstractConnection, owners: Sequence[str]) -> tuple[float | None, str]:
-    """Send a test message through a queue named after the first owner that the user has permission for.
+    """Send a test message through a temporary queue, trying each name in `owners` until the broker permits one.
 
     Returns:
-        The round-trip time in seconds, and the broker's error if access was refused for every owner.
+        The round-trip time in seconds, and the broker's error if access was refused for every name.
     """
     refused = ""
     for owner in owners:

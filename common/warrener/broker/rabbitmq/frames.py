@@ -341,7 +341,10 @@ class _FrameFilter:
 
 
 class AmqpConnection(aio_pika.Connection):
-    """An aio-pika connection with the fast path. `frame_handlers` maps channel numbers to their handlers."""
+    """An aio-pika connection that parses message frames with this module's faster code instead of the library's.
+
+    `frame_handlers` maps channel numbers to the handlers that parse their frames.
+    """
 
     def __init__(self, url: URL) -> None:
         super().__init__(url)

@@ -36,7 +36,7 @@ _NO_QUEUE_TEXT = "no queue"
 """Identifies the broker's error for a missing queue. A queue whose node is down also gives NOT_FOUND, but is not lost.
 """
 _NO_LIMIT = 1_000_000_000
-"""RabbitMQ accepts -1 for "unlimited" only from version 4.0."""
+"""A delivery limit that is never reached. RabbitMQ accepts -1 for "unlimited" only from version 4.0."""
 
 
 async def open_channel(connection: AbstractConnection, *, confirms: bool = False) -> Channel:

@@ -189,7 +189,9 @@ class AdminApi(Endpoints):
     async def hold_limit(
         self, name: str, seconds: float, *, units: int = 1, reason: str = "", hold: str | None = None
     ) -> HoldView:
-        """Hold units of a limit for a period of time, or renew an existing hold.
+        """Reserve units of a concurrency limit for a period of time, so that tasks cannot use them.
+
+        Such a reservation is called a hold. Pass the ID of an existing hold to renew it.
 
         Args:
             name: The name of the limit.
@@ -208,7 +210,7 @@ class AdminApi(Endpoints):
         return await self._put(HoldView, build_path("limits", name, "holds", hold or secrets.token_hex(6)), body)
 
     async def release_limit(self, name: str, hold: str) -> HoldView:
-        """Release a hold on a limit before it expires.
+        """Give back the units of a concurrency limit that `hold_limit` reserved, before the reservation expires.
 
         Raises:
             NotFoundError: If there is no such hold.

@@ -15,7 +15,7 @@ V = TypeVar("V")
 
 
 class Endpoints:
-    """Sends requests, and parses each response as the given `view` type."""
+    """The base of the groups of client methods. It sends requests and parses the responses into models."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

@@ -57,7 +57,7 @@ class CodePackageApi(Endpoints):
 
 
 class SubmitAttachments(NamedTuple):
-    """The code package and the selected set of `values` that are submitted with a workflow.
+    """The code package that is submitted with a workflow, and the name of the workflow's `values` set to use (`env`).
 
     `checkout` is the directory of the Git checkout, if the code comes from Git.
     """

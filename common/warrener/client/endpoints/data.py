@@ -109,7 +109,10 @@ class DataApi(Endpoints):
     async def signal(
         self, name: str, event: Json = None, *, key: str | None = None, project: str | None = None
     ) -> StoredEventsResponse:
-        """Send a signal to the tasks that await its name, now or later within their look-back period."""
+        """Send a named event to the tasks that are waiting for that name.
+
+        A task that starts waiting later also receives it, if the signal is within the task's look-back period.
+        """
         body = {"name": name, "key": key, "event": event}
         return await self._post(StoredEventsResponse, "/signals", body, idempotent=False, project=project)
 
@@ -175,7 +178,7 @@ class DataApi(Endpoints):
     async def pause_consumer(
         self, consumer_type: ConsumerType, name: str, *, project: str | None = None
     ) -> AffectedCountResponse:
-        """Pause a trigger or source. It keeps its offset.
+        """Stop a trigger or an event source from processing events. It keeps its position, so none is skipped.
 
         Raises:
             NotFoundError: If there is no such trigger or source.
@@ -186,7 +189,7 @@ class DataApi(Endpoints):
     async def resume_consumer(
         self, consumer_type: ConsumerType, name: str, *, project: str | None = None
     ) -> AffectedCountResponse:
-        """Resume a paused trigger or source from its offset.
+        """Let a paused trigger or event source continue with the first event that it has not processed.
 
         Raises:
             NotFoundError: If there is no such trigger or source.

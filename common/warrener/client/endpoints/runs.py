@@ -478,7 +478,7 @@ class RunApi(Endpoints, ABC, Generic[RunHandle]):
         return response.runs[0]
 
     async def _send_command(self, action: str, run: str, reason: str, **fields: Json) -> RunCommandResponse:
-        """Send a run command. It is not idempotent, because a retry would apply the command again."""
+        """Send a command such as rerun or skip for a run. It is not retried, because it could then apply twice."""
         body = {"name": self._owner, "reason": reason, **fields}
         return await self._post(RunCommandResponse, build_path("runs", run, action), body, idempotent=False)
 

@@ -228,7 +228,10 @@ def _describe_error(error: SerfError) -> str:
 
 
 def _to_change(event: SerfEvent) -> MembershipChange | None:
-    """Convert a Serf event to a change. Return `None` to request a snapshot, which alone can show a reaped member."""
+    """Convert a Serf event to a membership change, or return `None` if the full member list must be fetched instead.
+
+    Only the full list can show that Serf has forgotten (reaped) a member.
+    """
     if isinstance(event, MemberEvent) and event.event != "member-reap":
         return MembershipChange(_to_members(event.members), is_snapshot=False)
     return None

@@ -44,7 +44,11 @@ class StepTracker:
 def run_in_own_context(
     coroutine: Coroutine[Any, Any, T], assignment: Assignment, step_tracker: StepTracker
 ) -> Generator[Any, Any, T]:
-    """Run an attempt's coroutine in a copy of the current context, and record each of its steps in `step_tracker`."""
+    """Run an attempt's coroutine with its own copy of the context variables.
+
+    While the coroutine is executing, `step_tracker` names the attempt, so that a blocked event loop can be blamed on
+    it.
+    """
     run = copy_context().run
     run(current_assignment.set, assignment)
     try:
@@ -169,7 +173,11 @@ class EventLoopPool:
             self._schedule_probe()
 
     def _handle_blocked_loop(self, loop: _LoopThread) -> None:
-        """Move, abandon or fail the calls on a blocked loop."""
+        """Rescue the function calls on an event loop that has stopped responding.
+
+        Calls that have not started move to another loop, and cancelled calls are reported without waiting for them. If
+        the loop stays blocked, the other calls fail as lost, except for the one that blocks it.
+        """
         blocker = loop.step_tracker.current
         if blocker is not None and loop.missed_probes == BLOCKED_AFTER_PROBES:
             self._on_blocked(blocker)

@@ -94,9 +94,10 @@ def _run(future: Future[Any], function: Callable[[], Any]) -> None:
 
 
 async def run_in_thread(executor: Executor, fn: Callable[[], T], on_lingering: Callable[[Future[T]], None]) -> T:
-    """Run a function in the executor.
+    """Run a function in one of the executor's threads, and return its result.
 
-    If this is cancelled while the function runs, pass its future to `on_lingering`.
+    A running thread cannot be stopped. If the caller is cancelled while the function runs, the function's future is
+    passed to `on_lingering`.
     """
     future = executor.submit(fn)
     try:

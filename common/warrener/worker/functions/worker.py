@@ -323,7 +323,11 @@ class CallExecutor:
             raise
 
     async def _run_isolated(self, assignment: Assignment, name: str, args: Json) -> Json:
-        """Call a function in a subprocess. If it crashes in an isolated retry as well, the task fails as poison."""
+        """Call a function in a subprocess, and return its output.
+
+        If the scheduler forced the isolation because earlier attempts killed their workers, and the subprocess dies
+        too, the task fails with the cause `POISON` and is not retried.
+        """
         try:
             return await self._processes.call(assignment, name, args)
         except ProcessDiedError as error:

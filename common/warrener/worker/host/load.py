@@ -73,7 +73,7 @@ def _interpolate(value: float, begin: float, end: float) -> float:
 
 
 class LoadThrottle:
-    """Computes the number of withheld slots from a series of host samples."""
+    """Decides how many slots a worker keeps empty, from a series of measurements of its host's load and memory."""
 
     def __init__(self, thresholds: Callable[[], LoadThresholds]) -> None:
         """Create the throttle. `thresholds` returns the current thresholds, which may change at run time."""

@@ -36,14 +36,17 @@ _KEY = re.compile(f"[0-9a-f]{{{CACHE_KEY_LENGTH},64}}")
 
 
 class SiteInventory(NamedTuple):
-    """A site's free space in MiB, and for each cached key the estimated milliseconds needed to recreate it."""
+    """A site's free disk space in MiB, and its cached environments or files with the milliseconds to recreate each."""
 
     free_mib: int | None
     cached: dict[str, int]
 
 
 async def watch_site(site: SiteLayout, kind: TaskKind, on_update: Callable[[SiteInventory], None]) -> None:
-    """Scan the site every few seconds for one kind of task and pass the result to `on_update`, until cancelled."""
+    """Pass the site's free disk space and cache contents to `on_update` every few seconds, until cancelled.
+
+    `kind` selects the cache: environments for `env` workers, and input files for `stage` workers.
+    """
     while True:
         with suppress(OSError):
             on_update(await asyncio.to_thread(scan_site, site, kind))
@@ -51,7 +54,9 @@ async def watch_site(site: SiteLayout, kind: TaskKind, on_update: Callable[[Site
 
 
 def scan_site(site: SiteLayout, kind: TaskKind) -> SiteInventory:
-    """Return a site's inventory. If too much is cached, only the costliest and newest entries are included.
+    """Return a site's free disk space, and its cached environments (for `env` tasks) or input files (for `stage`).
+
+    If too much is cached, only the costliest and newest entries are included.
 
     Raises:
         OSError: If the disk usage cannot be read.
@@ -81,7 +86,10 @@ def get_disk_usage_mib(directory: Path) -> tuple[int, int]:
 
 
 def register_environment(site: SiteLayout, key: str, path: Path) -> None:
-    """Record that the site has the environment for a spec key. This is only a hint, so errors are ignored."""
+    """Record that the site has built the environment with this key, so that workers can advertise it to schedulers.
+
+    This is only a hint, so errors are ignored.
+    """
     with suppress(OSError):
         site.env_links_dir.mkdir(exist_ok=True)
         with open_directory(site.env_links_dir) as directory:

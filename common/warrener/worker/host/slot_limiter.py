@@ -23,7 +23,10 @@ log = structlog.get_logger("warrener.worker")
 
 
 class SlotLimiter:
-    """Keeps `slots.withheld` up to date, and calls `on_change` when the schedulers should be notified."""
+    """Limits how many slots a worker uses, according to its host's load and to any limit that a scheduler has set.
+
+    `on_change` is called when the schedulers should be notified.
+    """
 
     def __init__(
         self,
@@ -73,7 +76,7 @@ class SlotLimiter:
             await asyncio.sleep(SAMPLE_INTERVAL_S)
 
     def sample_load(self) -> None:
-        """Sample the host's load once, and update the withheld slots."""
+        """Measure the host's load once, and update the number of slots that are kept empty because of it."""
         sample, throttle, slots = self._sample_host(), self._throttle, self._slots
         if sample is None or throttle is None:
             return

@@ -34,7 +34,11 @@ log = structlog.get_logger("warrener.worker")
 
 
 class InstanceHistory:
-    """The tokens of the current worker instance and of the earlier ones."""
+    """Lets a restarted worker prove to the schedulers that its earlier processes have ended.
+
+    Each process (instance) saves one of the secret tokens that schedulers issued to it. The next process presents that
+    token in its heartbeats, so that unfinished attempts are requeued without waiting for their leases to expire.
+    """
 
     def __init__(self, identity: WorkerIdentity, storage: WorkerStorage) -> None:
         self._identity, self._storage = identity, storage
@@ -46,11 +50,16 @@ class InstanceHistory:
 
     @property
     def needs_token(self) -> bool:
-        """Whether this instance has not saved a token yet."""
+        """Whether this worker process still has to save a token with which its successor can prove that it has ended.
+        """
         return self._current is None
 
     async def load(self) -> None:
-        """Load the tokens of earlier instances, and open the journal. Raises `OSError` on failure."""
+        """Load the tokens that earlier worker processes saved, and the journal of the attempts that they were running.
+
+        Raises:
+            OSError: If the storage cannot be read.
+        """
         self._previous = [
             instance
             for instance in await self._storage.list_instances()
@@ -83,12 +92,16 @@ class InstanceHistory:
                 await self._storage.save_instance(self._current)
 
     def list_ended(self, *, leaving: bool) -> list[EndedInstance]:
-        """Return the ended instances, with their interrupted attempts. With `leaving`, include the current instance."""
+        """Return the notices of ended worker processes to include in a heartbeat.
+
+        There is one for each earlier process, and one for each attempt that a crash interrupted. With `leaving`, the
+        current process is included too.
+        """
         previous = [*self._previous, *(interrupted.instance for interrupted in self.journal.interrupted)]
         return [*previous, self._current] if leaving and self._current else previous
 
     async def delete_previous(self) -> None:
-        """Delete the tokens of earlier instances, once they have been announced often enough."""
+        """Delete the saved records of earlier worker processes, once enough heartbeats have announced their end."""
         self.journal.clear_interrupted()
         announced, self._previous = self._previous, []
         try:

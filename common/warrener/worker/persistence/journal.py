@@ -52,7 +52,10 @@ class InterruptedAttempt:
 
 
 class AttemptJournal:
-    """The journal of one worker. Call `open` before anything else."""
+    """Records on disk which attempts a worker is running, so that its next process knows what a crash interrupted.
+
+    Call `open` before anything else.
+    """
 
     def __init__(self) -> None:
         self._buffer: JournalBuffer = bytearray()
@@ -74,7 +77,7 @@ class AttemptJournal:
         return list(self._interrupted.values())
 
     def clear_interrupted(self) -> None:
-        """Clear the entries of earlier instances."""
+        """Remove the journal entries of the attempts that were running when earlier worker processes died."""
         for offset in self._interrupted:
             self._clear_entry(offset)
         self._interrupted.clear()

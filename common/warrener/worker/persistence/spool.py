@@ -38,7 +38,10 @@ log = structlog.get_logger("warrener.worker")
 
 
 class SpoolEntry(MessageModel):
-    """A report, with its worker and instance ID. The log chunks must be sent before the report."""
+    """An attempt's report as it is stored on the worker's disk until a scheduler acknowledges it.
+
+    The log chunks must be sent before the report.
+    """
 
     worker: WorkerNameText
     instance_id: InstanceIdText
@@ -69,15 +72,16 @@ class WorkerStorage(Protocol):
         ...
 
     async def list_instances(self) -> Sequence[EndedInstance]:
-        """Return the saved instance tokens (see `warrener.worker.persistence.instances`)."""
+        """Return the saved tokens with which the worker proves that its earlier processes have ended."""
         ...
 
     async def save_instance(self, instance: EndedInstance) -> None:
-        """Save the token of a worker instance. It may be lost if the host crashes."""
+        """Save the token with which a later worker process can prove that this one has ended. A host crash may lose it.
+        """
         ...
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
-        """Delete the tokens of these instances."""
+        """Delete the saved tokens of these earlier worker processes."""
         ...
 
     async def open_journal(self) -> JournalBuffer:
@@ -94,7 +98,10 @@ class WorkerStorage(Protocol):
 
 
 class DirectorySpool:
-    """Storage in a directory. Disk I/O runs in threads, and entries stored together share the directory's syncs."""
+    """Keeps a worker's unacknowledged reports and its other persistent state as files in a directory.
+
+    Disk I/O runs in threads, and reports that are stored together share the syncs of the directory.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

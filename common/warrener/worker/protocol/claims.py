@@ -24,7 +24,10 @@ _MAX_BATCH = 200
 
 @dataclass(frozen=True, slots=True)
 class GrantedClaim:
-    """A granted claim. `claimed_s` is when the message that was answered was sent, on the boot-time clock."""
+    """A scheduler's permission to run an attempt.
+
+    The lease starts at `claimed_s`, which is when the worker sent the request, on the boot-time clock.
+    """
 
     token: str
     claimed_s: float
@@ -40,7 +43,8 @@ class _PendingClaim:
 
 
 class ClaimClient:
-    """Sends a worker's claims, and matches the replies to them."""
+    """Sends a worker's requests for permission to run attempts (claims), and matches the schedulers' replies to them.
+    """
 
     def __init__(self, instance: WorkerInstance) -> None:
         self._instance = instance

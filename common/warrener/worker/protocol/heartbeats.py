@@ -38,7 +38,7 @@ MAX_INTERVAL_S = 10.0
 """The maximum heartbeat interval, however long the leases are. Schedulers give a silent worker less work."""
 
 MAX_ATTEMPTS_PER_HEARTBEAT = 3000
-"""An attempt of an earlier instance takes up to 132 bytes, and receivers limit the size of a heartbeat."""
+"""The maximum number of attempts in one heartbeat. Each takes up to 132 bytes, and receivers limit the total size."""
 _PROGRESS_SIZE_FACTOR = 8
 """How many times more space an attempt takes in a heartbeat if it includes progress."""
 _MAX_TRACKED_HEARTBEATS = 1000
@@ -237,7 +237,10 @@ class HeartbeatSender:
 
 
 def _split_into_batches(attempts: list[HeldAttempt]) -> Iterator[list[HeldAttempt]]:
-    """Split attempts into at least one heartbeat. Batches are smaller if the attempts include progress."""
+    """Split attempts into lists that each fit into one heartbeat. At least one list is yielded, even if it is empty.
+
+    The lists are shorter if the attempts include progress.
+    """
     batch_size = (
         MAX_ATTEMPTS_PER_HEARTBEAT // _PROGRESS_SIZE_FACTOR
         if any(held.progress for held in attempts)

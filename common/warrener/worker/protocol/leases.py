@@ -55,7 +55,10 @@ class LeaseTracker:
             self._changed.set()
 
     def get_shortest_lease_s(self) -> float:
-        """Return the shortest lease duration, or infinity. `shortened` is set when a shorter one is added."""
+        """Return the shortest lease duration among this worker's attempts, or infinity if it has none.
+
+        The `shortened` event is set when an attempt with a shorter lease is added later.
+        """
         self._shortest_s = min((attempt.dispatch.lease_s for attempt in self.held.values()), default=math.inf)
         return self._shortest_s
 

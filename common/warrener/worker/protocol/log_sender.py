@@ -46,7 +46,7 @@ _MAX_CHUNKS_PER_FLUSH = 64
 _MAX_STREAM_SWITCHES = 5_000
 """The maximum number of alternations between stdout and stderr in one flush. Above it, text is grouped by stream."""
 _MAX_CHARS_PER_MESSAGE = 128 * 1024
-"""The limit is in characters, each of which may take six bytes in JSON."""
+"""The maximum number of log characters in one message. Each may take six bytes in JSON."""
 _MAX_CHUNKS_PER_MESSAGE = 500
 
 
@@ -81,7 +81,7 @@ class _LogBuffer:
         return before - self.tail_size
 
     def split_into_chunks(self) -> None:
-        """Split the pending head text into chunks, each of which belongs to one stream."""
+        """Convert the buffered text into chunks for sending, each of which belongs to either stdout or stderr."""
         fresh, self.head = self.head, []
         if len(fresh) > _MAX_STREAM_SWITCHES:  # Each alternation becomes a database row, however short it is.
             fresh.sort(key=itemgetter(0), reverse=True)
@@ -112,7 +112,10 @@ class _LogBuffer:
 
 
 class LogSender:
-    """Collects and sends the logs of attempts. The log of an unclaimed call is held back until the call ends."""
+    """Collects the log output of attempts, and sends it to the schedulers.
+
+    The log of a function call that runs without a lease is held back until the call ends.
+    """
 
     def __init__(self, instance: WorkerInstance) -> None:
         self._instance = instance
@@ -121,11 +124,14 @@ class LogSender:
         self._has_data = asyncio.Event()
 
     def attach(self, attempt: ActiveAttempt) -> None:
-        """Install the `log` function of an attempt's assignment."""
+        """Start collecting an attempt's log, by setting the `log` function through which its executor writes output."""
         attempt.assignment.log = partial(self._append, attempt)
 
     def finish(self, attempt: ActiveAttempt) -> Sequence[LogChunk]:
-        """Return the chunks that must be passed to `deliver` before the attempt is reported. Usually there are none."""
+        """Stop collecting an attempt's log, and return its unsent chunks. Usually there are none.
+
+        The caller must pass them to `deliver` before it reports the attempt's result.
+        """
         buffer = self._buffers.pop(id(attempt), None)
         if buffer is None:
             return ()

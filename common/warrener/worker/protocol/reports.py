@@ -41,7 +41,10 @@ The dispatches that it has already accepted still run.
 
 
 class DirectReportSender:
-    """Sends the reports of direct calls, and calls `on_confirmed` for each one that the broker has confirmed."""
+    """Sends the results of function calls that ran without a claim, in batches and without storing them on disk.
+
+    `on_confirmed` is called for each attempt once the broker has confirmed its report.
+    """
 
     def __init__(
         self, instance: WorkerInstance, log_sender: LogSender, on_confirmed: Callable[[ActiveAttempt], None]
@@ -58,7 +61,7 @@ class DirectReportSender:
         self._idle.set()
 
     def add(self, attempt: ActiveAttempt) -> None:
-        """Queue the report of a finished call, for the report shard of its delivery."""
+        """Queue a finished function call's result for sending to the scheduler that dispatched it."""
         report_shard = attempt.batches[0].report_shard if attempt.batches else get_run_shard(attempt.dispatch.run)
         self._waiting.setdefault(report_shard, []).append(attempt)
         self._add_pending_bytes(_get_report_bytes(attempt) + count_chars(attempt.log_chunks))
@@ -77,7 +80,10 @@ class DirectReportSender:
             self.has_capacity.clear()
 
     def _start_sender(self) -> None:
-        """Start a sender in the next loop iteration, so that it includes all reports from this one."""
+        """Start a task that sends the queued reports, unless enough such tasks are running.
+
+        The task begins in the next event loop iteration, so that it includes all reports from this one.
+        """
         if self._waiting and not self._starting and self._senders < MAX_BATCHES_IN_FLIGHT:
             self._starting = True
             self._senders += 1
@@ -166,7 +172,10 @@ class _PendingReport:
 
 
 class SpooledReportSender:
-    """Spools the reports of claimed attempts and resends them until a receipt arrives for any worker instance."""
+    """Stores the results of attempts on disk, and resends each one until a scheduler acknowledges it.
+
+    The acknowledgement (receipt) counts even if it is addressed to an earlier process of this worker.
+    """
 
     def __init__(
         self, instance: WorkerInstance, spool: WorkerStorage, executor: TaskExecutor, log_sender: LogSender
@@ -186,7 +195,7 @@ class SpooledReportSender:
         return ref in self._entries
 
     def iter_held_attempts(self) -> Iterator[HeldAttempt]:
-        """Yield the finished attempts that have no receipt yet."""
+        """Yield a heartbeat entry for each finished attempt whose report no scheduler has acknowledged yet."""
         for ref, entry in self._entries.items():
             yield to_held_attempt(ref, entry.spooled.report.token, entry.spooled.instance_id, self._instance.identity)
 
@@ -202,7 +211,10 @@ class SpooledReportSender:
     def add(
         self, report: AttemptReport, instance_id: InstanceId, size_bytes: int, log_chunks: Sequence[LogChunk]
     ) -> None:
-        """Queue a report and the log chunks that must precede it. `instance_id` is the instance that got the grant."""
+        """Queue an attempt's report to be stored on disk and then sent, preceded by its log chunks.
+
+        `instance_id` identifies the worker process to which the attempt was granted.
+        """
         spooled = SpoolEntry(
             worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
         )
@@ -213,7 +225,10 @@ class SpooledReportSender:
         self._write_needed.set()
 
     def handle_receipt(self, ref: AttemptRef) -> None:
-        """Finish a report. Its receipt means that it has been committed or will never be applied."""
+        """Stop resending a report that a scheduler has acknowledged, and schedule its deletion from disk.
+
+        The acknowledgement means that the report has been committed or will never be applied.
+        """
         if self._entries.pop(ref, None) is not None:
             crash_point("worker.receipt-received")
             self._acknowledged.append(ref)
@@ -243,7 +258,10 @@ class SpooledReportSender:
     # ── Spooling ──
 
     async def run_writer(self) -> None:
-        """Write new reports and delete acknowledged ones, until cancelled. Concurrent entries share their syncs."""
+        """Write new reports to disk and delete acknowledged ones, until cancelled.
+
+        Concurrent reports share their syncs.
+        """
         async with asyncio.TaskGroup() as cleanups:
             while True:
                 self._progress_made.set()

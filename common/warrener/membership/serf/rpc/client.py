@@ -416,6 +416,6 @@ class SerfClient:
 
 
 def _discard_future(response: asyncio.Future[ResponseBody]) -> None:
-    """Discard a response future. Its exception, if any, is marked as retrieved because the caller got another one."""
+    """Cancel the future of an RPC response, or retrieve its exception so that asyncio does not log it as unhandled."""
     if not response.cancel() and not response.cancelled():
         response.exception()

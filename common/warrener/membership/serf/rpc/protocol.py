@@ -87,7 +87,7 @@ class ResponseHeader:
 
 @dataclass(frozen=True, slots=True)
 class ResponseBody:
-    """A body, which belongs to the preceding header."""
+    """The body of a Serf RPC response or stream record. It belongs to the header that precedes it."""
 
     fields: Mapping[bytes, Any]
 
