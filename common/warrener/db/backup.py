@@ -138,7 +138,10 @@ def _back_up_sqlite(path: Path, copy: Path) -> None:
 
 
 def _restore_sqlite(path: Path, copy: Path, now: datetime) -> int:
-    """Prepare a copy next to the database and rename it into place. The old file is kept as `<name>.replaced`."""
+    """Replace an SQLite database with a backup, and return the new restore number.
+
+    The copy is prepared next to the database and renamed into place. The old file is kept as `<name>.replaced`.
+    """
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     draft = path.with_name(f".{path.name}.restored")
     shutil.copyfile(copy, draft)
@@ -279,7 +282,10 @@ def _count_other_connections(connection: Connection) -> int:
 
 
 def _choose_restore_number(last_number: int, now: datetime) -> int:
-    """Derive a restore number from the current minute, because a lost database may have used higher numbers."""
+    """Return a number for this restore that is higher than that of any earlier restore.
+
+    It is derived from the current minute, because the lost database may have used numbers above `last_number`.
+    """
     return max(last_number + 1, int((now - _EPOCH).total_seconds() // 60))
 
 

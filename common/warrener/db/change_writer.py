@@ -113,7 +113,7 @@ _COLUMN_DEFAULTS = {"project": DEFAULT_PROJECT, "flags": 0}
 
 @dataclass(frozen=True, slots=True, eq=False)  # Instances are hashed by identity, for use as cache keys.
 class _TableEdit:
-    """Describes how one field of `ChangeSet` is written to its table.
+    """Describes how one list of changes in a `ChangeSet` becomes an INSERT, UPDATE or DELETE on its table.
 
     Attributes:
         field: The path of the field in a `ChangeSet`, such as `runs.new`.
@@ -140,13 +140,16 @@ class _TableEdit:
     sparse: tuple[tuple[str, ...], ...] = ()
 
     def find_empty_columns(self, columns: Columns) -> frozenset[str]:
-        """Return the columns of all sparse groups that contain only default values."""
+        """Return the columns that need not be sent: those of each `sparse` group whose values are all defaults."""
         by_name = dict(zip(self.columns, columns, strict=True))
         groups = (group for group in self.sparse if all(_is_all_default(by_name[name], name) for name in group))
         return frozenset(name for group in groups for name in group)
 
     def get_change_number_column(self, number: str) -> dict[str, str]:
-        """Return an assignment of the SQL expression `number` to the change number column, if the table has one."""
+        """Return `{"changed": number}` if this edit writes tasks, and otherwise an empty dictionary.
+
+        `number` is an SQL expression for the change number, by which clients find recently changed tasks.
+        """
         return {"changed": number} if self.table is tasks else {}
 
     def extract_columns(self, rows: Iterable[Any]) -> Columns:
@@ -165,7 +168,7 @@ def _is_all_default(column: Sequence[Any], name: str) -> bool:
 def _build_insert_edit(
     field: str, table: Table, values: Callable[[Any], tuple[Any, ...]] | None = None, **options: Any
 ) -> _TableEdit:
-    """Return an edit that inserts all columns except an auto-incremented ID, which the database assigns."""
+    """Describe an INSERT of a `ChangeSet` field into a table, with all columns except an auto-incremented ID."""
     names = tuple(column.name for column in table.c if column.autoincrement is not True)
     return _TableEdit(field, "insert", table, names, values or attrgetter(*names), **options)
 
@@ -574,7 +577,10 @@ def _format_array_parameter(number: int, kind: TypeEngine[Any]) -> str:
 
 @lru_cache(maxsize=256)
 def _build_postgresql_statement(edits: tuple[tuple[_TableEdit, frozenset[str]], ...], *, fenced: bool) -> str:
-    """Build the statement for these edits. It fails with a division by zero if an epoch or a task does not match."""
+    """Build the single PostgreSQL statement that writes all of these changes.
+
+    It deliberately fails with a division by zero if another scheduler has taken over a shard or changed a task.
+    """
     expressions: list[str] = []
     checks: list[str] = []
     number = 1
@@ -670,9 +676,12 @@ _INCREMENT_CHANGE = (
 
 
 def increment_change_number(connection: Connection, epochs: Mapping[int, int]) -> bool:
-    """Increment the change number if all epochs are current, and return whether they are.
+    """Increment the counter that numbers task changes, if this scheduler still leads its shards at these epochs.
 
     One statement therefore serves as both the counter update and the fencing check.
+
+    Returns:
+        Whether all epochs are current.
     """
     return bool(connection.exec_driver_sql(_INCREMENT_CHANGE, (len(epochs), json.dumps(dict(epochs)))).rowcount)
 

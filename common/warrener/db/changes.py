@@ -47,7 +47,7 @@ class TaskChanges:
 
 @dataclass(slots=True)
 class MapChanges:
-    """Changes to maps and to the chunks of their item lists."""
+    """Changes to maps (tasks with `for_each`) and to the stored chunks of their item lists."""
 
     new: Sequence[MapRow] = ()  # New or restarted maps.
     updated: Sequence[MapRow] = ()  # Updates their counts and whether they are open.
@@ -67,7 +67,7 @@ class AttemptChanges:
 
 @dataclass(slots=True)
 class MessageChanges:
-    """Changes to the outbox, the inbox and the dead letters."""
+    """Changes to the stored broker messages: unsent ones (outbox), handled IDs (inbox), and dead letters."""
 
     outgoing: Sequence[tuple[int, Message]] = ()  # Messages to add to the outbox, each with its shard.
     sent_ids: Sequence[str] = ()  # Confirmed messages to remove from the outbox.
@@ -100,7 +100,7 @@ class WorkerChanges:
 
 @dataclass(slots=True)
 class LimitChanges:
-    """Changes to the usage of limits and fair shares."""
+    """Changes to the recorded usage of concurrency limits and of fair shares."""
 
     retained: list[RetainedLimitRow] = field(default_factory=list)
     released: list[tuple[RunId, int, str]] = field(default_factory=list)  # None of them is also in `retained`.

@@ -17,7 +17,10 @@ from warrener.db.changes import ChangeSet
 
 
 class PendingWrite:
-    """Tracks one `Store.apply` call. The call runs inside this context, and an exception marks it as failed."""
+    """Lets a database write wait for the previous one, and learn whether that one failed.
+
+    It stands for one `Store.apply` call. The call runs inside this context, and an exception marks it as failed.
+    """
 
     def __init__(self) -> None:
         self._ended = asyncio.Event()
@@ -60,7 +63,7 @@ class DatabaseDriver(Protocol):
         ...
 
     async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
-        """Implement `Store.apply`. `previous` is the unfinished write that must be committed first, if any."""
+        """Call `read` and write the changes that it returns, after the `previous` write, if any, has committed."""
         ...
 
     async def close(self) -> None: ...

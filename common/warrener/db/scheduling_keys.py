@@ -57,10 +57,11 @@ def encode_scheduling_key(key: SchedulingKey) -> str:
 
 @lru_cache(maxsize=32_768)
 def decode_scheduling_key(text: str) -> SchedulingKey:
-    """Return the scheduling key that a stored text encodes.
+    """Parse the text that the database stores for a task's scheduling key, which identifies its ready queue.
 
-    A corrupt text gives a key that has only the planned fields, and that encodes to the same text again. The task is
-    therefore still found in its ready queue, and the scheduler recomputes its key when it reaches the front.
+    A corrupt text gives a key that has only the task queue, limits and site, and that encodes to the same text again.
+    The task is therefore still found in its ready queue, and the scheduler recomputes its key when it reaches the
+    front.
     """
     limits, _, rest = text.rpartition(LIMITS_SEPARATOR)
     queue_and_site, _, fields = rest.partition("?")

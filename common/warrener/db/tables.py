@@ -101,9 +101,10 @@ class Timestamp(TypeDecorator[datetime]):
         return None if value is None else to_microseconds(value)
 
     def result_processor(self, dialect: Dialect, coltype: object) -> Callable[[Any], datetime | None]:
-        """Return the conversion function directly.
+        """Return the function that converts a stored number to a datetime.
 
-        SQLAlchemy's usual indirection takes longer than the conversion itself, and most rows have six timestamps.
+        This bypasses SQLAlchemy's usual indirection, which takes longer than the conversion itself. Most rows have six
+        timestamps.
         """
         del dialect, coltype
         return self._read
@@ -125,7 +126,7 @@ class Timestamp(TypeDecorator[datetime]):
 
 
 class DeadlineTimestamp(Timestamp):
-    """A timestamp column that can also hold `NEVER`."""
+    """A column type for deadlines, which can also hold `NEVER` for a task without one."""
 
     cache_ok = True
     latest = NEVER
@@ -195,12 +196,15 @@ def _build_partial_index(name: str, where: TextClause, *columns: str | TextClaus
 
 
 def format_creation_key(column: str) -> str:
-    """Return the SQL text of `warrener.core.ids.get_creation_key` for a column of run IDs."""
+    """Return the SQL text of a key that sorts a column of run IDs by age, like `warrener.core.ids.get_creation_key`."""
     return f"(substr({column}, {RANDOM_PREFIX_LENGTH + 1}) || substr({column}, 1, {RANDOM_PREFIX_LENGTH}))"
 
 
 def build_creation_key(run: ColumnElement[Any]) -> ColumnElement[str]:
-    """Return `format_creation_key` as an expression. Its numbers are not bound, so that it matches the indexes."""
+    """Return an SQLAlchemy expression that sorts a column of run IDs by age, like `format_creation_key`.
+
+    Its numbers are literals instead of parameters, so that the database can use the indexes on this expression.
+    """
     one, length, rest = (literal_column(str(n), Integer) for n in (1, RANDOM_PREFIX_LENGTH, RANDOM_PREFIX_LENGTH + 1))
     return func.substr(run, rest, type_=Text).concat(func.substr(run, one, length))
 

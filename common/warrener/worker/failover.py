@@ -93,8 +93,7 @@ class ActiveWorkerState(MessageModel):
 
     @classmethod
     def parse(cls, text: str) -> ActiveWorkerState:
-        """Parse the record from JSON. If it is corrupt, return one with the fencing token -1, which matches no worker.
-        """
+        """Parse the record from JSON. If it is corrupt, return one with the fencing token -1, which matches no worker."""
         try:
             return cls.model_validate_json(text)
         except ValidationError:
@@ -219,7 +218,7 @@ class FailoverCoordinator:
             self._renewed_at_s = started_s
 
     async def _release(self) -> None:
-        """Mark the record as released, so that a standby can take over immediately."""
+        """Give up the active role by recording a clean shutdown, so that a standby can take over immediately."""
         self._record = self._record.model_copy(update={"released": True})
         with suppress(TimeoutError, OSError, FencedError):
             async with asyncio.timeout(_RELEASE_TIMEOUT_S):

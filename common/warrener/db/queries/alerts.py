@@ -41,7 +41,7 @@ _ALERT_ROW_FIELDS = tuple(name for name in get_field_names(AlertRow) if name != 
 
 
 class AlertQueries(Queries):
-    """Queries for alerts and incidents."""
+    """Queries for alerts. Alerts about the same problem share an incident key, and form one incident."""
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
         """Store an alert that arrived in a message. A repeated message ID is ignored."""
@@ -88,7 +88,7 @@ class AlertQueries(Queries):
         return list(self._connection.scalars(query))
 
     def mark_unreadable(self, alert_id: int, now: datetime) -> None:
-        """Mark an unreadable alert as processed and resolved, and free its incident key for another alert."""
+        """Mark an alert that cannot be parsed as processed and resolved, so that it does not absorb later alerts."""
         values = {
             "processed_at": now,
             "resolved_at": now,
@@ -275,19 +275,23 @@ class NotificationQueries(Queries):
             self._connection.execute(insert(notifications), values)
 
     def update_content(self, notification: NotificationRow) -> None:
-        """Update the content of a notification, or raise `FencedError` if it has been sealed in the meantime."""
+        """Update the content of a notification, or raise `FencedError` if sending has begun in the meantime."""
         open_ = (notifications.c.id == notification.id) & ~notifications.c.sealed
         written = self._connection.execute(update(notifications).where(open_).values(content=notification.content))
         if written.rowcount != 1:
             raise FencedError("a notification was claimed for sending while alerts were being added to it")
 
     def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
-        """Return the notifications that are due for sending, whether or not they are claimed."""
+        """Return the notifications that are due for sending, including those that are already being sent."""
         query = select(notifications).where(notifications.c.ended_at.is_(None), notifications.c.next_try_at <= now)
         return self._fetch_all(NotificationRow, query.order_by(notifications.c.next_try_at).limit(limit))
 
     def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
-        """Claim and seal a notification, or return `None` if it has changed since `seen` was read."""
+        """Reserve a notification for sending by the alert processor `by`, and close it to further alerts.
+
+        Returns:
+            The updated row, or `None` if the notification has changed since `seen` was read.
+        """
         unchanged = (
             (notifications.c.id == seen.id)
             & notifications.c.ended_at.is_(None)
@@ -300,11 +304,11 @@ class NotificationQueries(Queries):
         return self._fetch_first(NotificationRow, select(notifications).where(notifications.c.id == seen.id))
 
     def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
-        """Record the final outcome of a claimed notification."""
+        """Record the final outcome of sending a notification, unless another alert processor has taken it over."""
         self._update_claimed(claimed, ended_at=now, outcome=outcome, claimed_by=None)
 
     def reschedule(self, claimed: NotificationRow, next_try_at: datetime, outcome: str, *, sealed: bool) -> None:
-        """Release a claimed notification and schedule its next delivery attempt."""
+        """Schedule another attempt to send a notification, and end this alert processor's reservation of it."""
         self._update_claimed(claimed, next_try_at=next_try_at, outcome=outcome, sealed=sealed, claimed_by=None)
 
     def _update_claimed(self, claimed: NotificationRow, **values: Any) -> None:

@@ -96,7 +96,10 @@ class Queries:
         return column_.in_(select(func.json_each(dump_json(stored)).table_valued("value")))
 
     def _lock_installation(self) -> None:
-        """Lock the installation's only row until the commit. SQLite needs no lock, because it has only one writer."""
+        """Take an installation-wide lock until the commit, by locking the only row of the `installation` table.
+
+        SQLite needs no lock, because it has only one writer.
+        """
         self._connection.execute(_LOCK_INSTALLATION)
 
 
@@ -142,10 +145,10 @@ def build_shard_condition(column: ColumnElement[int], shards: tuple[int, ...]) -
 
 @lru_cache
 def build_select_queued(query: Select[Any], table: Table, shards: tuple[int, ...]) -> Select[Any]:
-    """Restrict a query to the oldest `:limit` rows that a queue table holds for the leader of these shards.
+    """Restrict a query on a work queue table to the oldest `:limit` rows of these shards.
 
     The queue tables are `run_commands`, `wakeups` and `schedule_refreshes`. Each has an increasing `id` and a `shard`.
-    The leader deletes the rows that it has handled by their IDs, in the same transaction as their effects.
+    A scheduler deletes the rows that it has handled by their IDs, in the same transaction as their effects.
 
     Args:
         query: A constant query for the table's rows. It is part of the cache key.
@@ -159,7 +162,7 @@ def build_select_queued(query: Select[Any], table: Table, shards: tuple[int, ...
 
 
 class RowsParameter:
-    """A derived table with named, typed columns whose rows are bound when the statement is executed."""
+    """Passes a list of rows to an SQL statement as a parameter, which the statement can use like a table."""
 
     def __init__(self, dialect: str, columns: Mapping[str, TypeEngine[Any]]) -> None:
         self._dialect = dialect

@@ -30,7 +30,7 @@ class CommandQueries(Queries):
     def list_pending(
         self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
     ) -> Sequence[RunCommand]:
-        """Return the commands for these shards that are not deferred, oldest first."""
+        """Return the unexecuted run commands of these shards, oldest first, except those that have been postponed."""
         query = build_select_queued(_SELECT_PENDING, run_commands, to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(is_not_excluded(run_commands.c.run, exclude))
@@ -41,7 +41,11 @@ class CommandQueries(Queries):
         return self._fetch_all(RunCommand, _SELECT_BY_RUN, {"run": run})
 
     def find_by_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[RunCommand], Sequence[AuditEntry]]:
-        """Return the pending commands and the audit entries of these runs that carry the given ticket."""
+        """Find a run command by the ID that the gateway gave it (its ticket), among the commands of these runs.
+
+        Returns:
+            The matching commands that are still pending, and the audit entries of those that have been processed.
+        """
         bound = build_text_parameter(self._dialect)
 
         def read(table: Table, row_type: type[T]) -> list[T]:
@@ -59,12 +63,12 @@ class CommandQueries(Queries):
 
 
 def is_not_excluded(run: ColumnElement[str], exclude: RunExclusion) -> ColumnElement[bool]:
-    """Return the condition that a column refers to a run whose owner and workflow are not excluded."""
+    """Return the SQL condition that the run in a column has none of the owners and workflows in `exclude`."""
     return exists().where(
         runs.c.id == run, runs.c.owner.not_in(exclude.owners), runs.c.workflow.not_in(exclude.workflows)
     )
 
 
 def has_pending_command() -> ColumnElement[bool]:
-    """Return the condition that a run has a command that its shard leader has not executed yet."""
+    """Return the SQL condition that a run has a command, such as a rerun, that no scheduler has executed yet."""
     return exists().where(run_commands.c.run == runs.c.id)

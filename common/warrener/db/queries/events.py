@@ -90,7 +90,7 @@ _ColumnNames = tuple[str, ...]
 
 
 class KeyedTable(Queries, Generic[R]):
-    """Generic access to the rows of one table.
+    """Reads and writes the rows of one table by primary key or by column values.
 
     A key of several columns is a tuple. Each keyword argument in `equal` requires a column to have the given value.
     """
@@ -263,7 +263,7 @@ class EventQueries(Queries):
             return KeyedTable(self._connection, metadata.tables[table])
 
     def lock(self) -> int:
-        """Block other writers until this transaction commits, and return the last journal offset."""
+        """Lock the event tables against other writers until the commit, and return the event journal's last offset."""
         if self._dialect == "postgresql":
             self._connection.execute(_FORCE_INDEX_SCANS)
         return int(self._connection.execute(_LOCK_JOURNAL).scalar_one())
@@ -281,7 +281,10 @@ class EventQueries(Queries):
         return timed if first_item_id is None else {inbox_items.name: MIN_DATETIME, **timed}
 
     def list_inbox_items(self, limit: int) -> tuple[Sequence[InboxItemRow], bool]:
-        """Return the oldest inbox items, and whether the list is complete. Large items make the page shorter."""
+        """Return the oldest notifications from schedulers to the event processor, and whether that is all of them.
+
+        Large items make the page shorter.
+        """
         return self._read_page(inbox_items, 0, limit)
 
     def list_wakeups(
@@ -295,7 +298,7 @@ class EventQueries(Queries):
     def list_entries(
         self, topic: str, after: int, limit: int, key: str | None = None
     ) -> tuple[Sequence[JournalEntryRow], bool]:
-        """Return a topic's entries after an offset, and whether the list is complete.
+        """Return the event journal's entries for a topic after an offset, and whether that is all of them.
 
         Large entries make the page shorter.
         """
@@ -320,7 +323,10 @@ class EventQueries(Queries):
         return {(row.topic, row.partition): row for row in self.versions.read(query, bound.bind({*partitions}))}
 
     def wake_waits(self, updates: Collection[tuple[str, str]], now: datetime) -> None:
-        """Mark the waits that are interested in these topics and keys as due. `ANY_KEY` matches all keys of a topic."""
+        """Make the event processor recheck the waiting tasks that depend on these updated topics and keys.
+
+        `ANY_KEY` matches all keys of a topic.
+        """
         keys = {interest for topic, key in updates if key != ANY_KEY for interest in ((topic, key), (topic, ANY_KEY))}
         for columns, values in (
             (("topic", "key"), keys),
@@ -331,7 +337,10 @@ class EventQueries(Queries):
                 self._connection.execute(statement, {"now": now, **bound.bind(values)})
 
     def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
-        """Return the highest urgency of the waits for each recipient, including the urgency that their runs inherit."""
+        """Return the urgency that each of these runs or tasks inherits from the tasks that are waiting for it.
+
+        This is the highest urgency of those tasks, including any that their own runs have inherited.
+        """
         condition = self._is_in(interests.c.key, recipients)
         waiters = interests.join(waits, waits.c.name == interests.c.wait)
         query = select(interests.c.key, *_aggregate_urgency(waits), *_aggregate_urgency(inherited_urgencies)).group_by(
@@ -366,7 +375,10 @@ class EventQueries(Queries):
         return self._list_runs(schedule, MIN_DATETIME, before, limit, sorted(states))
 
     def get_purged_until(self, schedule: str) -> datetime | None:
-        """Return the time up to which a workflow's run outcomes have been deleted, or `None` if none have been."""
+        """Return the time up to which nothing is known about a workflow's old runs, or `None` if nothing is lost.
+
+        Only a limited number of outcomes is kept for runs that have been deleted.
+        """
         at = run_outcomes.c
         query = select(at.time, at.state).where(at.workflow == schedule).order_by(at.time, at.run)
         oldest = self._connection.execute(query.limit(1)).first()

@@ -99,13 +99,16 @@ class LimitQueries(Queries):
         return self._fetch_all(LimitHolder, query.order_by(*order).limit(limit))
 
     def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
-        """Return the limits retained by tasks in the given shards, or in all shards, oldest first."""
+        """Return the units of concurrency limits that tasks have kept after their attempts ended, oldest first.
+
+        `shards` restricts the result to the tasks of those shards.
+        """
         conditions = () if shards is None else (retained_limits.c.shard.in_(sorted(shards)),)
         query = select(retained_limits).where(*conditions).order_by(retained_limits.c.at)
         return self._fetch_all(RetainedLimitRow, query)
 
     def list_holds(self) -> Sequence[LimitHoldRow]:
-        """Return all holds, oldest first. Schedulers delete expired holds."""
+        """Return all manual reservations of limit units (holds), oldest first. Schedulers delete expired ones."""
         return self._fetch_all(LimitHoldRow, _SELECT_HOLDS)
 
     def add_hold(self, hold: LimitHoldRow) -> None:
@@ -138,11 +141,11 @@ class LimitQueries(Queries):
         self._delete(share_usage, share_usage.c.at < usage_before)
 
     def lock(self) -> None:
-        """Acquire the lock on limit allocations, and hold it until this transaction commits."""
+        """Keep other schedulers from changing how the limits are divided among them, until the commit."""
         self._lock_installation()
 
     def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
-        """Return the allocations of these limits, by limit name and scheduler."""
+        """Return each scheduler's share of these concurrency limits, by limit name and scheduler."""
         found: dict[str, dict[str, LimitAllocation]] = defaultdict(dict)
         query = select(limit_allocations).where(self._is_in(limit_allocations.c.name, names))
         for name, scheduler, *allocation in self._connection.execute(query):
@@ -150,7 +153,7 @@ class LimitQueries(Queries):
         return found
 
     def save_allocations(self, scheduler: str, allocations: Mapping[str, LimitAllocation]) -> None:
-        """Replace a scheduler's allocations of the given limits. An empty allocation is deleted."""
+        """Replace a scheduler's shares of the given concurrency limits. A share that is empty is deleted."""
         if not allocations:
             return
         is_given = self._is_in(limit_allocations.c.name, allocations)
@@ -164,11 +167,11 @@ class LimitQueries(Queries):
             self._connection.execute(statement, new.bind(rows))
 
     def delete_other_allocations(self, schedulers: Collection[str]) -> None:
-        """Delete the allocations of all schedulers except the given ones."""
+        """Delete the shares of concurrency limits that belong to any scheduler except the given ones."""
         self._connection.execute(_DELETE_OTHER_ALLOCATIONS, {"remaining": sorted(schedulers)})
 
     def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
-        """Return a scheduler's allocations, by limit name."""
+        """Return a scheduler's share of each concurrency limit, by limit name."""
         query = select(limit_allocations).where(limit_allocations.c.scheduler == scheduler)
         return {name: LimitAllocation(*allocation) for name, _, *allocation in self._connection.execute(query)}
 

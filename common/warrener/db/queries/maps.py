@@ -19,7 +19,7 @@ IS_REPLACED = (
 
 
 class MapQueries(Queries):
-    """Queries for maps and their items."""
+    """Queries for maps, which are tasks with `for_each`, and for their items."""
 
     def list_open(self, shards: Collection[int]) -> Sequence[MapRow]:
         """Return the maps in these shards whose items are still in progress."""
@@ -41,12 +41,12 @@ class MapQueries(Queries):
         return max(last or 0, reserved or 0)
 
     def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemsRow | None:
-        """Return the chunk that contains the item with the given index."""
+        """Return the stored chunk of a map's item list that contains the item with the given index."""
         query = select(items).where(items.c.run == ref.run, items.c.n == ref.n, items.c.first <= index)
         return self._fetch_first(MapItemsRow, query.order_by(items.c.first.desc()))
 
     def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
-        """Return the index of the first item of each chunk."""
+        """Return the index of the first item in each stored chunk of a map's item list."""
         return self._connection.scalars(select(items.c.first).where(items.c.run == ref.run, items.c.n == ref.n)).all()
 
     def list_item_results(self, map_row: MapRow) -> Sequence[tuple[int, TaskState, str | None]]:

@@ -105,7 +105,10 @@ def build_select_ready_queues(shards: tuple[int, ...]) -> TextualSelect:
 
 @lru_cache
 def build_age_priorities(dialect: str, shards: tuple[int, ...]) -> TextClause:
-    """Return a statement that promotes the `:limit` most overdue ready tasks one level and returns their queues."""
+    """Return an UPDATE that raises the priority of ready tasks that have waited too long by one level.
+
+    It changes the `:limit` most overdue tasks, and returns the keys of their ready queues.
+    """
     row = "ctid" if dialect == "postgresql" else "rowid"
     # The unary plus on `shard` keeps SQLite from choosing a different index.
     due = (
@@ -122,5 +125,8 @@ def build_age_priorities(dialect: str, shards: tuple[int, ...]) -> TextClause:
 
 
 def compute_ageing_cutoff(now: datetime) -> int:
-    """Return the highest `AGEING_EXPRESSION` value of a task that is due for promotion (see `get_aged_level`)."""
+    """Return the `:before` parameter of `build_age_priorities`, which selects tasks that have waited too long.
+
+    It is the highest `AGEING_EXPRESSION` value of a task that is due for a higher priority (see `get_aged_level`).
+    """
     return to_microseconds(now) - (BOTTOM_LEVEL + 1) * _STEP_US

@@ -124,7 +124,10 @@ class RetentionQueries(Queries):
         ]
 
     def delete_rows(self, rows: Sequence[ArchiveRow], before: datetime) -> None:
-        """Delete these rows, except definitions and the rows of runs that have been retried in the meantime."""
+        """Delete these rows of runs that finished before `before`, unless their run has been retried meanwhile.
+
+        Workflow definitions are not deleted.
+        """
         finished = self._lock_finished_runs({row.run for row in rows}, before)
         run_ids = [row.run for row in rows if row.table == runs.name and row.run in finished]
         self._update_occurrences(run_ids)
@@ -136,7 +139,10 @@ class RetentionQueries(Queries):
                 self._connection.execute(delete(table).where(found), bound.bind(keys))
 
     def _update_occurrences(self, run_ids: Collection[RunId]) -> None:
-        """Copy the runs' final states to their occurrences, because a run window can outlast the retention period."""
+        """Copy the final states of runs that are about to be deleted into their schedules' history.
+
+        A task may wait for the runs of a period that reaches back further than runs are kept.
+        """
         condition = self._is_in(runs.c.id, run_ids)
         query = select(*runs.c["id", "project", "workflow", "logical_time", "state", "finished_at"])
         updates = [
@@ -168,7 +174,10 @@ class RetentionQueries(Queries):
             self._trim_outcomes(workflow)
 
     def _trim_outcomes(self, workflow: str) -> None:
-        """Delete a workflow's oldest outcomes beyond `MAX_OUTCOMES`. One row without a state marks the gap."""
+        """Keep only the newest `MAX_OUTCOMES` recorded outcomes of a workflow's deleted runs.
+
+        One row without a state remains, to mark the time up to which outcomes are unknown.
+        """
         at = run_outcomes.c
         newest_first = select(at.time, at.run).where(at.workflow == workflow).order_by(at.time.desc(), at.run.desc())
         if (last := self._connection.execute(newest_first.offset(MAX_OUTCOMES).limit(1)).first()) is not None:
@@ -182,7 +191,10 @@ class RetentionQueries(Queries):
         return self._connection.scalars(query).all()
 
     def delete_definitions(self, digests: Sequence[str]) -> int:
-        """Delete those of the definitions that are still unused, and return their number. This blocks new runs."""
+        """Delete these workflow definitions if they are still unused, and return how many were deleted.
+
+        No run can be added until the transaction commits.
+        """
         if self._dialect == "postgresql":
             # A process that adds a run writes its definition first. The lock waits until all such transactions have
             # committed.
@@ -317,7 +329,10 @@ class RetentionQueries(Queries):
         return list(found.values())
 
     def _lock_finished_runs(self, ids: Collection[RunId], before: datetime) -> set[str]:
-        """Return the runs that have not been retried in the meantime, and lock them until the commit."""
+        """Return those of the runs that may still be deleted, and lock them until the commit.
+
+        Runs that were retried or restored since `before`, or that have a pending command, are left out.
+        """
         condition = self._is_in(runs.c.id, ids)
         query = select(runs.c.id).where(
             condition, runs.c.finished_at < before, _is_not_recently_restored(before), ~has_pending_command()

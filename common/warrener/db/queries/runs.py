@@ -76,7 +76,7 @@ _CREATED = build_creation_key(runs.c.id)
 
 
 def build_select_candidates(criteria: RunFilter) -> Select[Any]:
-    """Return a query for the IDs and task counts of the next runs to scan, newest first."""
+    """Return a query for the IDs and task counts of the runs that a search examines next, newest first."""
     if not criteria.tags:
         query = select(runs.c.id, runs.c.tasks).order_by(_CREATED.desc()).limit(MAX_SEARCHED_RUNS)
         return query if criteria.before is None else query.where(get_creation_key(criteria.before) > _CREATED)
@@ -170,7 +170,7 @@ class RunQueries(Queries):
         return [(_to_run_row(*row), row.definition) for row in rows]
 
     def list_timers(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
-        """Return the earliest `not_before` times and the earliest expiry times up to `by`, each with its run ID."""
+        """Return the runs whose delayed start or expiry is due by `by`, as sorted pairs of the time and the run ID."""
         rows = self._connection.execute(_build_select_timers(to_shard_tuple(shards)), {"by": by, "limit": limit})
         return sorted((moment, run) for moment, run in rows)
 
@@ -183,9 +183,9 @@ class RunQueries(Queries):
         return self._count(select(runs.c.shard).where(IS_ACCEPTED).limit(maximum))  # Matches the index `runs_accepted`.
 
     def list_by_concurrency_key(self, key: str, limit: int) -> Sequence[RunRow]:
-        """Return the admitted, blocked and undecided runs that have this `concurrency` key.
+        """Return the runs with this `concurrency` key: those allowed to run, those waiting, and those undecided.
 
-        At most `limit` runs of each category are returned, oldest first. Blocked runs are sorted by priority first.
+        At most `limit` runs of each category are returned, oldest first. Waiting runs are sorted by priority first.
         """
         bound = {"key": key, "limit": limit}
         return [
@@ -193,7 +193,10 @@ class RunQueries(Queries):
         ]
 
     def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
-        """Return blocked runs that are restarting or have an origin, oldest first, starting after the run `after`."""
+        """Return the runs that wait for permission to restart, or to start for a schedule, backfill or trigger.
+
+        They are sorted oldest first, starting after the run `after`.
+        """
         query = select(*_COLUMNS).where(
             IS_QUEUED, build_shard_condition(runs.c.shard, to_shard_tuple(shards)), get_creation_key(after) < _CREATED
         )
@@ -232,7 +235,7 @@ class RunQueries(Queries):
         return self._fetch_dict(query, bound.bind_values(ids))
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, SiteLocation]:
-        """Return the location of each unfinished run in these shards that is pinned to one."""
+        """Return the site and site directory of each unfinished run in these shards that is bound to a site."""
         query = select(runs.c.id, runs.c.site, runs.c.site_directory).where(
             runs.c.shard.in_(sorted(shards)), runs.c.finished_at.is_(None), runs.c.site.is_not(None)
         )
@@ -412,7 +415,7 @@ class CodePackageQueries(Queries):
     """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's."""
 
     def register(self, digest: str, key: str, now: datetime) -> None:
-        """Record that a client wants a package to be stored. An existing package keeps its key."""
+        """Record that a client is uploading a code package. An existing package keeps its key for signing URLs."""
         new = build_insert(packages, self._dialect).values(digest=digest, key=key, chunks="", offered_at=now)
         self._connection.execute(new.on_conflict_do_update(index_elements=["digest"], set_={"offered_at": now}))
 

@@ -88,10 +88,10 @@ _SELECT_NEWEST_WAITING = _SELECT_WAITING.order_by(None).order_by(occurrences.c.l
 
 
 class OccurrenceQueries(Queries):
-    """Queries for the history of schedule occurrences."""
+    """Queries for schedule occurrences, each of which records whether one scheduled time started a run."""
 
     def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[OccurrenceRow]:
-        """Return the oldest waiting occurrences, or the newest ones if `newest_first` is true."""
+        """Return a schedule's due times that are still waiting to start a run, oldest first unless `newest_first`."""
         query = _SELECT_NEWEST_WAITING if newest_first else _SELECT_WAITING
         return self._fetch_all(OccurrenceRow, query, {"name": schedule, "limit": limit})
 
@@ -115,9 +115,10 @@ class OccurrenceQueries(Queries):
     def list_compacted_between(
         self, schedule: str, start: datetime, end: datetime, limit: int
     ) -> dict[datetime, OccurrenceState]:
-        """Return the first logical times of compacted occurrences in `[start, end)`, each as started or skipped.
+        """Return whether each scheduled time in `[start, end)` started a run or was skipped, from the daily summaries.
 
-        Manually triggered occurrences are omitted, and so are times that were never due, such as holidays.
+        These summaries replace old occurrences. At most `limit` times are returned. Manually triggered occurrences are
+        omitted, and so are times that were never due, such as holidays.
         """
         at, found = compacted_occurrences.c, dict[datetime, OccurrenceState]()
         days = select(compacted_occurrences).where(
@@ -197,13 +198,13 @@ class OccurrenceQueries(Queries):
         return self._fetch_dict(query.group_by(_RUN_STATE))
 
     def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[CompactedDay]:
-        """Return the latest compacted days before the given time."""
+        """Return a schedule's latest daily summaries, which replace its old occurrences, before the given time."""
         at = compacted_occurrences.c
         query = select_fields(compacted_occurrences, CompactedDay).where(at.schedule == schedule, at.day < before)
         return self._fetch_all(CompactedDay, query.order_by(at.day.desc()).limit(limit))
 
     def compact(self, before: datetime, limit: int) -> int:
-        """Compact the occurrences decided before the given time into daily rows, and return their number.
+        """Replace schedule occurrences older than `before` with daily summaries, and return how many were replaced.
 
         Only one process may call this method at a time.
         """
@@ -277,7 +278,7 @@ class ScheduleQueries(Queries):
     def list_refreshes(
         self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[int, str]:
-        """Return the oldest schedule refreshes, as a mapping from refresh ID to schedule name."""
+        """Return the oldest requests for a scheduler to reload a changed schedule, as schedule names by request ID."""
         query = build_select_queued(_SELECT_REFRESHES, schedule_refreshes, to_shard_tuple(shards))
         if exclude_owners:
             query = query.where(schedules.c.name == schedule_refreshes.c.schedule, _is_not_owned_by(exclude_owners))
@@ -312,7 +313,7 @@ class ScheduleQueries(Queries):
         return self._fetch_all(DeploymentRow, query)
 
     def get_rule_at(self, name: str, moment: datetime) -> str | None:
-        """Return the schedule rule of the newest version whose logical times applied at the given time."""
+        """Return, as JSON, the rule that determined a deployed workflow's scheduled times at the given moment."""
         query = select(deployed.c.rule).where(deployed.c.schedule == name, deployed.c.since <= moment)
         return self._connection.scalars(query.order_by(deployed.c.version.desc()).limit(1)).first()
 
@@ -342,9 +343,10 @@ class ScheduleQueries(Queries):
         self._connection.execute(update(schedules).where(schedules.c.name == name).values(**values))
 
     def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
-        """Return the unfinished runs, oldest first, by schedule and origin.
+        """Return the IDs of these deployed workflows' active runs, oldest first, by workflow and origin.
 
-        Manually triggered runs count as the schedule's own.
+        The origin is the schedule, backfill or trigger that started the run. Manually triggered runs count as the
+        schedule's own.
         """
         query, bound = _build_select_active_runs(self._dialect)
         found: dict[tuple[str, str], list[RunId]] = {}
@@ -354,7 +356,11 @@ class ScheduleQueries(Queries):
         return found
 
     def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
-        """Return the origin slots of these deployed workflows from one snapshot. A granted run can appear twice."""
+        """Return the runs that use, or wait for, a place under the run limit of a schedule, backfill or trigger.
+
+        All runs of these deployed workflows are read from one snapshot. A run that has just been given a place can
+        appear twice.
+        """
         query, bound = _build_select_slots(self._dialect)
         rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
         found = [

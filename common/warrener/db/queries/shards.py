@@ -40,7 +40,7 @@ class ShardQueries(Queries):
         return self._fetch_all(ShardRow, _SELECT_SHARDS)
 
     def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
-        """Acquire the shards that have not changed since the `seen` rows were read, and return their new epochs."""
+        """Make `leader` the leader of the shards whose rows are unchanged since `seen`, and return their new epochs."""
         seen_by_shard = {row.shard: row for row in seen}
         self._connection.execute(
             select(shards.c.shard)
@@ -72,7 +72,11 @@ class ShardQueries(Queries):
             )
 
     def fence(self, epochs: Mapping[int, int]) -> None:
-        """Ensure that these epochs stay current until the commit. Raise `FencedError` if one is outdated."""
+        """Check that this scheduler still leads these shards at these epochs, and block takeovers until the commit.
+
+        Raises:
+            FencedError: If another scheduler has taken over one of the shards.
+        """
         found = self._fetch_dict(_FENCE, {"shard_numbers": sorted(epochs)})
         lost = sorted(shard for shard, epoch in epochs.items() if found.get(shard) != epoch)
         if lost:

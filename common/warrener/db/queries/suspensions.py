@@ -17,7 +17,7 @@ _SELECT_ALL = select(suspensions).order_by(suspensions.c.scope, suspensions.c.na
 
 
 class SuspensionQueries(Queries):
-    """Queries for the `suspensions` table."""
+    """Queries for suspensions, which are operators' drains of workers and pauses of tasks."""
 
     def list_all(self) -> Sequence[SuspensionRow]:
         """Return all suspensions, including those that have ended, sorted by scope and name."""

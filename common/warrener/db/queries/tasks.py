@@ -288,7 +288,10 @@ class TaskQueries(Queries):
         return set(map(decode_scheduling_key, self._connection.scalars(query)))
 
     def find_affinity_worker(self, run: RunId) -> WorkerName | None:
-        """Return the worker of a succeeded task in the run that has a `together` rule without `with`, if any."""
+        """Return the worker on which a run's tasks with a `together` rule should run, or `None` if none is fixed yet.
+
+        It is the worker of the first succeeded task whose `together` rule names no other task (`with`).
+        """
         done = tasks.c.run == run, tasks.c.state == TaskState.SUCCEEDED, tasks.c.worker.is_not(None)
         query = select(tasks.c.worker, tasks.c.policy).where(*done).group_by(tasks.c.worker, tasks.c.policy)
         rows = self._connection.execute(query.order_by(func.min(tasks.c.n))).all()
@@ -372,7 +375,7 @@ class TaskQueries(Queries):
         return list(map(decode_scheduling_key, self._connection.scalars(query)))
 
     def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[SchedulingKey]:
-        """Promote ready tasks that have waited long enough by one level, and return their ready queues.
+        """Raise the priority of ready tasks that have waited long enough by one level, and return their ready queues.
 
         The most overdue tasks are promoted first. The update is executed immediately and needs no epoch check, because
         the level depends only on the row's age and not on which process writes it.
@@ -393,7 +396,7 @@ class TaskQueries(Queries):
         return self._select(query, {"now": now, "limit": limit})
 
     def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
-        """Correct the due times written by a leader whose clock was ahead, and return the number of changed tasks.
+        """Move back the task timers that were set by a scheduler whose clock was ahead, and return how many changed.
 
         Without this correction, start timeouts and retry delays would expire late.
         """

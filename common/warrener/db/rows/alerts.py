@@ -87,7 +87,10 @@ class NotificationRow:
 
 @dataclass(slots=True)
 class ProcessedAlerts:
-    """The result of processing alerts. Those in `opened` became incidents, and those in `dropped` added nothing new."""
+    """The database changes that result from processing a batch of alerts.
+
+    The alerts in `opened` started new incidents, and those in `dropped` added nothing new and are deleted.
+    """
 
     opened: list[int] = field(default_factory=list)
     dropped: list[int] = field(default_factory=list)

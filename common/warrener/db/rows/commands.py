@@ -41,7 +41,7 @@ OPERATOR_CANCEL_DETAIL = '{"by_operator":true}'
 
 
 def get_operator_cancel_detail(run: RunRow) -> str:
-    """Return the detail for an operator's cancel of a run.
+    """Return the `detail` JSON for an operator's command to cancel a run, which depends on any earlier cancel.
 
     Only an operator's second cancel stops `finally` and `cleanup` tasks. Automatic cancels do not count, and neither
     does a request that is repeated before the scheduler has acted on the first one.

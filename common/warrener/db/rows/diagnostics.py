@@ -27,7 +27,7 @@ class LogChunkRow:
 
 @dataclass(frozen=True, slots=True)
 class StaleReportRow:
-    """A report that was not applied. It is kept for troubleshooting."""
+    """A worker's report on an attempt that was ignored, for example as too late. It is kept for troubleshooting."""
 
     run: RunId
     n: int

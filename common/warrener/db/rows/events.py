@@ -66,9 +66,9 @@ class InboxItemRow(NamedTuple):
 
 
 class WakeupRow(NamedTuple):
-    """A notification from the event processor to a task's shard leader that the wait with this ticket has ended.
+    """A notification from the event processor to a task's scheduler that what the task waited for has ended.
 
-    `value` is JSON.
+    `ticket` identifies the wait, and `value` is JSON.
     """
 
     id: int
@@ -206,9 +206,9 @@ class DeliveryRow(NamedTuple):
 
 
 class PendingBatchRow(NamedTuple):
-    """Journal entries that a consumer is collecting into one batch.
+    """Events that a trigger or an event source is collecting, in order to handle them as one batch.
 
-    `offsets` is a JSON list, and `size` is the total length of the entries' bodies.
+    `offsets` is a JSON list of their journal offsets, and `size` is the total length of their bodies.
     """
 
     consumer: str
@@ -251,12 +251,12 @@ class WaitRow(NamedTuple):
 
     @property
     def has_progress(self) -> bool:
-        """Whether the conditions have any progress, which they get at their first check."""
+        """Whether progress has been recorded for the conditions, which is the case once they have been checked."""
         return self.progress != "[]"
 
 
 class WaitInterestRow(NamedTuple):
-    """A registration that causes a wait to be checked again when a topic has an update for this key."""
+    """Records that a waiting task must be checked again whenever an event arrives for this topic and key."""
 
     topic: str
     key: str
@@ -273,7 +273,7 @@ class InheritedUrgencyRow(NamedTuple):
 
 
 class CacheEntryRow(NamedTuple):
-    """An entry in the result cache, with the wait of the task that leads its computation.
+    """An entry in the result cache, which names the task that has computed or is computing the result.
 
     `output` is set once the result is computed, and is valid until `due_at`.
     """

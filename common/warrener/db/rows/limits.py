@@ -16,7 +16,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 
 @dataclass(frozen=True, slots=True)
 class LimitRow:
-    """A limit that an operator has set, for one name or for all names with a given prefix."""
+    """A concurrency or rate limit that an operator has set, for one name or for all names with a given prefix."""
 
     name: str
     maximum: int
@@ -38,7 +38,7 @@ class RetainedLimitRow(NamedTuple):
 
 
 class LimitHoldRow(NamedTuple):
-    """Units of a limit that a user or an external program holds for a limited time."""
+    """Units of a concurrency limit that a user or an external program has reserved for a limited time."""
 
     id: str
     name: str
@@ -59,9 +59,10 @@ class TokenBucketRow(NamedTuple):
 
 
 class ShareUsageRow(NamedTuple):
-    """The slot-seconds on a task queue that one scheduler has charged to an owner or a project, decayed to `at`.
+    """An owner's or project's recent usage of a task queue, in slot-seconds, for fair-share scheduling.
 
-    Each scheduler has its own rows, so that ticks never block each other.
+    The usage decays over time, and `slot_s` is its value at the time `at`. Each scheduler has its own rows, so that
+    ticks never block each other.
     """
 
     task_queue: TaskQueue
@@ -88,7 +89,7 @@ class LimitHolder(NamedTuple):
 
 
 def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> dict[str, int]:
-    """Return the capacity of each limit that is left for tasks after subtracting the holds."""
+    """Return the capacity of each concurrency limit that is left for tasks after manual reservations (holds)."""
     maximums = {limit.name: limit.maximum for limit in rows}
     for hold in holds:
         if (maximum := get_limit_maximum(hold.name, maximums)) is not None:

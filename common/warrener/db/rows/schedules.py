@@ -91,7 +91,7 @@ class OccurrenceState(StrEnum):
 
 
 class OccurrenceRow(NamedTuple):
-    """The decision for one logical time of a schedule.
+    """The record of one scheduled time of a workflow: whether it is waiting, started a run, or was skipped.
 
     `offset_s` is the UTC offset of the schedule's time zone, according to version `tz` of the time zone database.
     `origin` is the ID of the backfill or of the manually triggered run, depending on `origin_type`.
@@ -124,7 +124,7 @@ def new_occurrence(
     origin_type: OriginType = "schedule",
     origin: str = SCHEDULE_ORIGIN,
 ) -> OccurrenceRow:
-    """Create an occurrence in the `waiting` state."""
+    """Create the record of one scheduled time of a workflow, in the state `waiting`."""
     offset = logical_time.astimezone(zone).utcoffset() or timedelta()
     return OccurrenceRow(
         deployed.schedule, logical_time, origin, origin_type, offset // SECOND, TZ_VERSION, deployed.version, now
@@ -132,7 +132,7 @@ def new_occurrence(
 
 
 class CompactedDay(NamedTuple):
-    """The numbers of started and skipped occurrences on one UTC day whose rows have been compacted."""
+    """A summary that replaces one UTC day of a schedule's history: how many times started a run or were skipped."""
 
     day: datetime
     started: int
@@ -166,7 +166,7 @@ class BackfillRow:
 
 
 class OriginSlot(NamedTuple):
-    """A run that holds, or waits for, one of the active-run slots of its schedule, backfill or trigger.
+    """A run that counts against the limit on active runs of its schedule, backfill or trigger, or waits to do so.
 
     `is_granted` is true if an `admit` command has given the run a slot that it has not taken yet.
     """

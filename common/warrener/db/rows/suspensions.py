@@ -25,7 +25,7 @@ _ACTIONS = {"worker": "drained", "host": "its host was drained"}
 
 @dataclass(frozen=True, slots=True)
 class SuspensionRow:
-    """A suspension that the user `by` requested at the time `at`, optionally limited to a time window."""
+    """An operator's drain of workers or pause of tasks, requested by `by` at `at`, with an optional time window."""
 
     scope: SuspensionScope
     name: str
@@ -53,7 +53,7 @@ class SuspensionRow:
 
 
 class Suspensions:
-    """The suspensions that are active, and those that are planned, at one moment."""
+    """The drains of workers and pauses of tasks that are active or planned at one moment, for lookup by scope and name."""
 
     def __init__(self, active: Iterable[SuspensionRow] = (), planned: Iterable[SuspensionRow] = ()) -> None:
         self.active: dict[SuspensionKey, SuspensionRow] = {(row.scope, row.name): row for row in active}
@@ -74,7 +74,7 @@ class Suspensions:
 
 
 def list_worker_suspension_keys(worker: WorkerRow) -> list[SuspensionKey]:
-    """Return the keys with which a worker can be suspended, most specific first."""
+    """Return the (scope, name) pairs whose drain would apply to a worker: itself, its host, its targets, its site."""
     return [
         ("worker", worker.name),
         ("host", worker.host),

@@ -157,9 +157,10 @@ def has_active_child_run(row: TaskRow) -> bool:
 
 
 def is_active(row: TaskRow) -> bool:
-    """Return whether a task counts against its run's limits.
+    """Return whether a task counts against the maximum number of parallel tasks of its run and its groups.
 
-    A sub-workflow task counts while its child run is in progress. For a map, the individual items count.
+    A task counts while it is ready or in flight. A sub-workflow task counts while its child run is in progress. For a
+    map, the individual items count.
     """
     return row.state in _ACTIVE_STATES or has_active_child_run(row)
 
@@ -225,7 +226,10 @@ class UsageRow:
 
 @dataclass(frozen=True, slots=True)
 class TaskFilter:
-    """Criteria for a page of tasks. `after` is a task number, and `since` is a change number."""
+    """Criteria for listing a page of a run's tasks.
+
+    `after` selects tasks with a higher number, and `since` selects tasks that changed after that change number.
+    """
 
     group: str = ""
     states: Collection[TaskState] = ()

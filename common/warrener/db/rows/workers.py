@@ -94,7 +94,10 @@ class WorkerRow(NamedTuple):
         return get_kind_queues(self.kind, self.apps)
 
     def is_silent(self, now: datetime) -> bool:
-        """Return whether the heartbeat has expired. One from the future was written before the clock was set back."""
+        """Return whether the worker's last heartbeat is too old for the worker to count as running.
+
+        A heartbeat far in the future counts as too old, because it was written before the clock was set back.
+        """
         return abs(now - self.last_heartbeat_at) > HEARTBEAT_TTL
 
 

@@ -310,7 +310,7 @@ class _LoopThread:
         self._loop.call_soon_threadsafe(self._interrupt, call)
 
     def probe(self) -> None:
-        """Ping the loop unless a ping is outstanding, and count the probes without an answer."""
+        """Check that the event loop responds: ping it unless a ping is outstanding, and count unanswered checks."""
         if self._has_answered:
             self._has_answered, self._probe_count = False, 0
             self._loop.call_soon_threadsafe(self._acknowledge_probe)

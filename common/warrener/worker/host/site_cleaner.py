@@ -158,7 +158,7 @@ class PeriodicSiteCleaner:
         return {completion.run: completion for completion in completions}
 
     def _parse_verified_reply(self, token: str, delivery: Delivery) -> list[RunCompletion] | None:
-        """Parse a reply, if a scheduler signed it and it matches the request. Any client could publish a reply."""
+        """Return the run statuses in a reply, or `None` unless a scheduler signed it and it answers this request."""
         try:
             self._verifier.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))
             response = decode(delivery.kind, delivery.body, RunCompletionResponse)

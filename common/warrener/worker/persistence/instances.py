@@ -50,8 +50,7 @@ class InstanceHistory:
 
     @property
     def needs_token(self) -> bool:
-        """Whether this worker process still has to save a token with which its successor can prove that it has ended.
-        """
+        """Whether this worker process still has to save a token with which its successor can prove that it has ended."""
         return self._current is None
 
     async def load(self) -> None:
@@ -71,7 +70,10 @@ class InstanceHistory:
             log.warning("previous worker process died while running tasks", worker=self._identity.name, tasks=tasks)
 
     async def save_token(self, ref: AttemptRef, token: str) -> None:
-        """Save a claim token that was granted to this instance. Only the first call has an effect."""
+        """Save a scheduler-issued token with which the next worker process can prove that this one has ended.
+
+        Only the first call has an effect.
+        """
         if not self.needs_token:
             return
         self._current = EndedInstance(

@@ -43,8 +43,7 @@ class _PendingClaim:
 
 
 class ClaimClient:
-    """Sends a worker's requests for permission to run attempts (claims), and matches the schedulers' replies to them.
-    """
+    """Sends a worker's requests for permission to run attempts (claims), and matches the schedulers' replies to them."""
 
     def __init__(self, instance: WorkerInstance) -> None:
         self._instance = instance
@@ -54,9 +53,10 @@ class ClaimClient:
         self._unsent: dict[int, list[_PendingClaim]] = {}
 
     async def claim(self, dispatch: Dispatch) -> GrantedClaim | ClaimRejection | None:
-        """Claim an attempt and return the reply, or `None` after three tries without one.
+        """Request a scheduler's permission to run an attempt, and return its reply.
 
-        Only one claim per attempt may be pending at a time. The caller must drop duplicates.
+        The result is `None` after three unanswered tries. Only one claim per attempt may be pending at a time. The
+        caller must drop duplicates.
         """
         claim = Claim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, token=dispatch.token)
         pending = _PendingClaim(claim, asyncio.get_running_loop().create_future())

@@ -100,7 +100,10 @@ class HeartbeatSender:
             self._leases.extend(extension, sent_s)
 
     def is_authentic(self, reply: SchedulerReply) -> bool:
-        """Return whether a reply repeats a heartbeat's sequence number, which only schedulers can know."""
+        """Return whether a reply really comes from a scheduler.
+
+        It must quote the sequence number of a heartbeat, which only schedulers can know.
+        """
         return reply.last_heartbeat_seq in self._sent_s or any(
             extension.seq in self._sent_s for extension in reply.extensions
         )
@@ -213,7 +216,7 @@ class HeartbeatSender:
         ]
 
     def _list_held_attempts(self) -> list[HeldAttempt]:
-        """List the attempts that must not be requeued: running ones, and finished ones without a receipt."""
+        """List the attempts that the worker is responsible for: running ones, and those with unconfirmed results."""
         listed = {held.ref: held for held in self._spooled_reports.iter_held_attempts()}
         for attempt in self._leases.held.values():
             assignment = attempt.assignment

@@ -63,10 +63,10 @@ class LeaseTracker:
         return self._shortest_s
 
     async def wait_for_instance_token(self) -> None:
-        """For a worker with detached jobs, wait until its instance token has been saved.
+        """If this worker's jobs outlive it, wait until it has saved a token that can later prove that it has exited.
 
-        Detached jobs have no lease that expires. Without the token, an attempt that is granted just before this worker
-        dies would be held forever.
+        Such jobs have no lease that expires. Without the token, an attempt that is granted just before this worker dies
+        would stay assigned to it forever.
         """
         if self._instance.identity.detached_jobs:
             await self._history.token_saved.wait()
@@ -80,7 +80,7 @@ class LeaseTracker:
         return self._instance.clock.uptime_s() < lease_until_s - get_lease_margin_s(lease_s)
 
     def extend(self, extension: LeaseExtension, sent_s: float) -> None:
-        """Extend leases by their duration, counted from when the answered heartbeat was sent."""
+        """Renew the leases that a scheduler's reply lists, counting from when the answered heartbeat was sent."""
         for part in extension.attempts:
             attempt = self.held.get(part.ref)
             if attempt is not None:

@@ -91,7 +91,7 @@ class _LogBuffer:
                 self._add(stream, sanitize_for_storage(text[start : start + _CHUNK_CHARS]))
 
     def close(self) -> None:
-        """Convert the tail to chunks, preceded by a notice for each stream from which text was dropped."""
+        """Convert all remaining text into chunks for sending, with a notice wherever text was dropped."""
         for stream, missing in self.missing.items():
             if missing:
                 self.head.append((stream, f"\n[{missing:,} bytes are missing here]\n"))
