@@ -611,7 +611,7 @@ components:
           bindingVersion: 0.3.0
     dispatches:
       name: dispatches/1
-      summary: A batch of dispatches, which either all require a claim or are all direct.
+      summary: A signed message that tells a worker to run one or more attempts.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/DispatchBatch'
@@ -669,7 +669,7 @@ components:
           bindingVersion: 0.3.0
     wake:
       name: wake/1
-      summary: A notification to the leaders of these shards that the database has new work, such as a run or a run command.
+      summary: Notifies the schedulers that lead these shards that the database has new work, such as a run or a run command.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/WakeupMessage'
@@ -679,7 +679,7 @@ components:
           bindingVersion: 0.3.0
     demand:
       name: demand/1
-      summary: A scheduler's demand on each task queue. The message is advisory and is repeated frequently.
+      summary: A scheduler's broadcast of how many slots it needs in each task queue. It is advisory and repeated frequently.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/SchedulerDemand'
@@ -729,7 +729,7 @@ components:
           bindingVersion: 0.3.0
     claims:
       name: claims/1
-      summary: A batch of claims from one worker, sent to the shard of the first claim.
+      summary: A worker's requests for permission to run attempts, sent together to the shard of the first attempt.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/ClaimBatch'
@@ -1231,10 +1231,10 @@ components:
       title: CancelRunsMessage
       type: object
     Claim:
-      description: 'A worker''s request to run an attempt.
+      description: 'A worker''s request for a scheduler''s permission to run an attempt that it has received.
 
 
-        `token` is set if the attempt came in a direct dispatch that was delayed or redelivered.'
+        `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -1264,7 +1264,7 @@ components:
       title: Claim
       type: object
     ClaimBatch:
-      description: 'A batch of claims from one worker, sent to the shard of the first claim.
+      description: 'A worker''s requests for permission to run attempts, sent together to the shard of the first attempt.
 
 
         `seq` numbers the claim messages of one worker instance.'
@@ -1330,7 +1330,7 @@ components:
       title: ClaimBatch
       type: object
     ClaimGrant:
-      description: 'A reply that grants a claimed attempt to the worker.
+      description: 'A scheduler''s permission for a worker to run an attempt, in reply to the worker''s request (claim).
 
 
         `seq` is the sequence number of the claim message. The lease starts at the time when that message was sent.'
@@ -1372,7 +1372,7 @@ components:
       title: ClaimGrant
       type: object
     ClaimRejection:
-      description: 'A reply that rejects a claim.
+      description: 'A scheduler''s refusal of a worker''s request (claim) to run an attempt.
 
 
         The worker discards the dispatch or, if `requeue` is true, returns it to the queue for another worker.'
@@ -1594,10 +1594,12 @@ components:
       title: Dispatch
       type: object
     DispatchBatch:
-      description: 'A batch of dispatches, which either all require a claim or are all direct.
+      description: 'A signed message that tells a worker to run one or more attempts.
 
 
-        The header `signature` contains the signature of the entire body.'
+        Either all of them need the scheduler''s permission (a claim) before they start, or none does. The header `signature`
+
+        contains the signature of the entire body.'
       properties:
         to:
           default: ''
@@ -1708,7 +1710,10 @@ components:
       title: DuplicateWorkerNotice
       type: object
     EndedInstance:
-      description: A worker instance that has exited, authenticated by the claim token of an attempt that it was granted.
+      description: 'A notice that one process (instance) of a worker has exited.
+
+
+        As proof, it carries the secret token that the process received when a scheduler granted it an attempt.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -1811,7 +1816,7 @@ components:
       title: FailureCause
       type: string
     FullLogChunk:
-      description: A chunk of one output stream in a full log.
+      description: A chunk of stdout or stderr from a job's untruncated log.
       properties:
         stream:
           enum:
@@ -2203,7 +2208,10 @@ components:
       required:
       - kind
     HeldAttempt:
-      description: An attempt that a worker holds, with its claim token.
+      description: 'A heartbeat''s entry for an attempt that the worker is running, or whose result is not yet acknowledged.
+
+
+        `token` proves that a scheduler granted the attempt to this worker.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -2458,7 +2466,8 @@ components:
       title: LogChunk
       type: object
     LostQueue:
-      description: A task queue that was deleted from the broker. Earlier dispatches in it are lost unless they had started.
+      description: A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting
+        in it.
       properties:
         task_queue:
           maxLength: 255
@@ -2624,7 +2633,8 @@ components:
       title: ProgressSnapshot
       type: object
     QueueDemand:
-      description: 'One scheduler''s demand on a task queue: its slots in flight and the slots of its unblocked ready tasks.'
+      description: The slots that one scheduler needs in a task queue, for its tasks in flight and those that could start
+        now.
       properties:
         in_flight:
           maximum: 2147483647
@@ -2762,7 +2772,8 @@ components:
       title: ReportBatch
       type: object
     ReportReceipt:
-      description: 'A confirmation that the report of a claimed attempt is committed, so the worker can delete the report.
+      description: 'A scheduler''s confirmation that it has stored an attempt''s result, so that the worker can delete its
+        copy.
 
 
         `applied` is false if the report was late or did not come from the attempt''s worker.'
@@ -2845,7 +2856,7 @@ components:
       title: RequestedResources
       type: object
     ReservationHint:
-      description: 'A reservation of a worker''s resources for one task.
+      description: 'Tells other schedulers that a worker''s resources are being kept free for one waiting task.
 
 
         The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.'
@@ -3143,7 +3154,8 @@ components:
       title: RunSubmission
       type: object
     SchedulerDemand:
-      description: 'A scheduler''s demand on each task queue. The message is advisory and is repeated frequently.
+      description: 'A scheduler''s broadcast of how many slots it needs in each task queue. It is advisory and repeated
+        frequently.
 
 
         Schedulers use it to divide a queue''s slots among themselves, multi-kind workers use it to divide their slots among
@@ -3331,12 +3343,12 @@ components:
       title: SchedulerReply
       type: object
     SensorCheck:
-      description: 'One sensor check.
+      description: 'A request for a worker to check once on a file, a URL or an external job that a task is waiting for.
 
 
-        `at` is the location of a file, a URL, or the ID of an external job. A check of type `end` kills the job first.
+        `location` is the location of a file, a URL, or the ID of an external job. A check of type `end` kills the job
 
-        `job` is the job as it was launched.'
+        first. `job` is the job as it was launched.'
       properties:
         type:
           enum:
@@ -3818,7 +3830,7 @@ components:
       title: TaskKind
       type: string
     WakeupMessage:
-      description: 'A notification to the leaders of these shards that the database has new work, such as a run or a run
+      description: 'Notifies the schedulers that lead these shards that the database has new work, such as a run or a run
         command.
 
 

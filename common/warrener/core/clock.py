@@ -91,7 +91,7 @@ class DatabaseSyncedClock:
         )
 
     async def sync(self) -> timedelta:
-        """Set this clock to the database's time if they differ by at least `MAX_CLOCK_SKEW`, and return the correction."""
+        """Set this clock to the database's time if they differ by at least `MAX_CLOCK_SKEW`, and return the change."""
         lag = await self.measure_lag()
         if abs(lag) < MAX_CLOCK_SKEW:
             return timedelta()

@@ -52,7 +52,7 @@ def get_job_queue(target: str | None) -> TaskQueue:
 
 
 def qualify_with_account(target: str, account: str) -> str:
-    """Return `TARGET--ACCOUNT`, the name under which an account's jobs are queued, or `TARGET` if `account` is empty."""
+    """Return `TARGET--ACCOUNT`, the name under which an account's jobs are queued, or `TARGET` without an account."""
     return f"{target}{ACCOUNT_SEPARATOR}{account}" if account else target
 
 

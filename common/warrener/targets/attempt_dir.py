@@ -291,7 +291,7 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
 
 
 def _compute_process_marker(output: Path) -> int:
-    """Derive from an attempt's output path the number with which its processes are marked, so that they can be found."""
+    """Derive from an attempt's output path the number that marks its processes, so that they can be found."""
     return int.from_bytes(hashlib.sha256(os.fsencode(output)).digest()[:7], "big")
 
 

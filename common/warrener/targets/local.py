@@ -297,7 +297,7 @@ class LocalTarget:
             send_signal(runner, signal.SIGKILL)
 
     async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
-        """Start a runner process for an attempt, and wait until it, or a competing runner, has taken charge of the job."""
+        """Start a runner process for an attempt, and wait until it or a competing runner has taken the job."""
         reply = b""
         for _ in range(2):  # Try twice, because the fork server may die while handling the request.
             reply = await self._fork_runner(directory, job)

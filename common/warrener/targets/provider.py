@@ -75,7 +75,7 @@ class CrossSiteStager(AsyncCloseable, Protocol):
         ...
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Clean up the files that earlier worker processes left for cross-site jobs, except for the `active` attempts."""
+        """Clean up the files that earlier worker processes left for cross-site jobs, except for `active` attempts."""
         ...
 
     async def check(self) -> Sequence[Finding]:

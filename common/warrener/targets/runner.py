@@ -225,7 +225,7 @@ class UsageMonitor:
 
 
 class OrphanDetector:
-    """Detects that no worker monitors a remote job any more, because the worker's heartbeat file has stopped changing."""
+    """Detects that no worker monitors a remote job any more, because the worker's heartbeat file stays unchanged."""
 
     def __init__(self, file: str, orphan_after_s: float) -> None:
         self._file, self._orphan_after_s = file, orphan_after_s

@@ -83,7 +83,7 @@ class IncomingFile:
         return name, file
 
     def resume(self) -> int:
-        """Read and hash the partial file that an interrupted transfer left, and return the offset at which to continue."""
+        """Read and hash the partial file of an interrupted transfer, and return the offset at which to continue."""
         if not self._is_resumable:
             os.ftruncate(self._file, 0)
         while chunk := os.read(self._file, CHUNK_BYTES):

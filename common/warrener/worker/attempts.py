@@ -85,7 +85,7 @@ class LingeringThreadTracker:
         thread.add_done_callback(notify)
 
     def defer(self, item: PendingDispatch) -> bool:
-        """Hold back a dispatch if a stopped attempt of its task still has a running thread, and return whether it does."""
+        """Hold back a dispatch if a stopped attempt of its task still has a thread, and return whether it does."""
         deferred = self._deferred.get(item.ref.task) if self._deferred else None
         if deferred is None:
             return False
@@ -304,7 +304,7 @@ class AttemptManager:
         return attempt
 
     def _finish_claimed(self, attempt: ActiveAttempt) -> None:
-        """Queue a finished attempt's report for storage and delivery, or drop it if another worker now has the attempt."""
+        """Queue a finished attempt's report for storage and delivery, or drop it if the attempt was revoked."""
         self._leases.release(attempt)
         self._forget(attempt)
         if attempt.result is None:

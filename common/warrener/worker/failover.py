@@ -93,7 +93,7 @@ class ActiveWorkerState(MessageModel):
 
     @classmethod
     def parse(cls, text: str) -> ActiveWorkerState:
-        """Parse the record from JSON. If it is corrupt, return one with the fencing token -1, which matches no worker."""
+        """Parse the record from JSON. A corrupt one gets the fencing token -1, which matches no worker."""
         try:
             return cls.model_validate_json(text)
         except ValidationError:

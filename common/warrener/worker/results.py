@@ -181,7 +181,7 @@ def _is_host_fault(error: BaseException) -> bool:
 
 
 def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
-    """Return the report for an attempt that was not started, because its lease had almost expired when it was granted."""
+    """Return the report for an attempt that was not started, because its lease had almost expired on arrival."""
     message = "the attempt was not started because its worker was delayed until the lease had almost expired"
     return AttemptReport(
         run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=AttemptOutcome.FAILED, cause=FailureCause.LOST,

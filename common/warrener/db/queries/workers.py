@@ -43,7 +43,7 @@ class WorkerQueries(Queries):
         self._upsert(workers, [_encode(row) for row in rows])
 
     def purge(self, now: datetime, max_rows: int) -> None:
-        """Delete the workers without a recent heartbeat, and keep only the `max_rows` most recently heard of the rest."""
+        """Delete the workers without a recent heartbeat, and all but the `max_rows` with the latest heartbeats."""
         retained = select(workers.c.name).where(_is_recent(now)).order_by(workers.c.last_heartbeat_at.desc())
         self._delete(workers, workers.c.name.not_in(retained.limit(max_rows)))
 

@@ -38,7 +38,7 @@ class MapRow:
         return TaskRef(self.run, self.first)
 
     def is_waiting_for(self, n: int) -> bool:
-        """Return whether task number `n` is one of this map's items, or the task that reads its item list from a file."""
+        """Return whether task number `n` is one of this map's items, or the task that reads its items from a file."""
         return self.first <= n < self.first + (self.size or self.created)
 
 

@@ -136,7 +136,7 @@ class RunRow:
 
     @property
     def origin_schedule(self) -> str:
-        """The name of the deployed workflow whose schedule, backfill or trigger started this run or its top-level run."""
+        """The deployed workflow whose schedule, backfill or trigger started this run or its top-level run."""
         return build_schedule_name(self.project, self.origin_workflow or self.workflow)
 
     @property

@@ -53,7 +53,7 @@ class SuspensionRow:
 
 
 class Suspensions:
-    """The drains of workers and pauses of tasks that are active or planned at one moment, for lookup by scope and name."""
+    """The drains of workers and pauses of tasks that are active or planned at one moment, by scope and name."""
 
     def __init__(self, active: Iterable[SuspensionRow] = (), planned: Iterable[SuspensionRow] = ()) -> None:
         self.active: dict[SuspensionKey, SuspensionRow] = {(row.scope, row.name): row for row in active}

@@ -50,7 +50,7 @@ class InstanceHistory:
 
     @property
     def needs_token(self) -> bool:
-        """Whether this worker process still has to save a token with which its successor can prove that it has ended."""
+        """Whether this process still has to save a token with which its successor can prove that it has ended."""
         return self._current is None
 
     async def load(self) -> None:

@@ -76,7 +76,7 @@ class WorkerStorage(Protocol):
         ...
 
     async def save_instance(self, instance: EndedInstance) -> None:
-        """Save the token with which a later worker process can prove that this one has ended. A host crash may lose it."""
+        """Save the token with which a later process can prove that this one has ended. A host crash may lose it."""
         ...
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:

@@ -43,7 +43,7 @@ class _PendingClaim:
 
 
 class ClaimClient:
-    """Sends a worker's requests for permission to run attempts (claims), and matches the schedulers' replies to them."""
+    """Sends a worker's requests for permission to run attempts (claims), and matches the replies to them."""
 
     def __init__(self, instance: WorkerInstance) -> None:
         self._instance = instance
