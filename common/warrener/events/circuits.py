@@ -45,7 +45,10 @@ def close_circuit(journal: EventJournal, name: str, actor: str | None = None) ->
 
 
 def grant_probe(journal: EventJournal, circuit: Circuit | None, prober: int | None) -> bool:
-    """Allow one attempt or sensor check to probe an open circuit if a probe is due. Return whether it was allowed."""
+    """Let one attempt or sensor check test a target that is down, if a test is due. Return whether it was allowed.
+
+    `prober` is the shard whose leader may dispatch that attempt, or None for a sensor check.
+    """
     if circuit is None or not circuit.can_probe(journal.now):
         return False
     journal.rows.circuits.put(circuit.record_probe(prober, journal.now))

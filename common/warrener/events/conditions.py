@@ -49,12 +49,12 @@ class BaseCondition:
     progress: Progress = field(default_factory=Progress)
 
     def reset_progress(self) -> None:
-        """Forget the results of all earlier checks."""
+        """Forget the results of all earlier checks of this condition."""
         self.progress = type(self.progress)()
 
 
 class MemberState(StrEnum):
-    """The state of a member of a run window, if it is not simply the state of a run."""
+    """The state of one of the runs that a run window waits for, in the cases that `RunState` does not cover."""
 
     BEFORE_FIRST = "before_first"
     EXPECTED = "expected"
@@ -65,7 +65,7 @@ class MemberState(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class WindowMembers:
-    """The resolved members of a run window.
+    """The runs or scheduled times that fall within a run window such as `TODAY-6..TODAY`, called its *members*.
 
     Attributes:
         runs: The runs of a workflow without a schedule, or the runs found by `LAST_RUN` or `LAST_SUCCESS`.
@@ -73,8 +73,8 @@ class WindowMembers:
         missing: The number of members that do not exist or are no longer known.
         missing_state: The state of those members.
         version: The workflow version for which the times were recomputed, if they were.
-        is_pending: Whether the members have not appeared yet. This does not end with the interval, because a run with
-            a logical time in the interval may be submitted late.
+        is_pending: Whether the members have not appeared yet. This does not end with the interval, because a run with a
+            logical time in the interval may be submitted late.
     """
 
     runs: tuple[RunId, ...] = ()
@@ -87,7 +87,7 @@ class WindowMembers:
 
 @dataclass(kw_only=True)
 class RunsProgress(Progress):
-    """The members of a run window once they are resolved, and the active runs without which it cannot be met."""
+    """The state of a wait for other runs: the runs in its window, and the unfinished runs that it still needs."""
 
     members: WindowMembers | None = None
     awaited_runs: Sequence[RunId] = ()
@@ -173,7 +173,7 @@ class EventCondition(BaseCondition):
 
 @dataclass(kw_only=True)
 class PollProgress(Progress):
-    """The time and description of the latest check by a worker, and how many checks in a row reached no target."""
+    """The state of a wait that a worker polls for: the latest check, and how many in a row found the target down."""
 
     seen_at: datetime | None = None
     message: str | None = None
@@ -182,7 +182,7 @@ class PollProgress(Progress):
 
 @dataclass(kw_only=True)
 class SensorProgress(PollProgress):
-    """The latest state and fingerprint of a file or URL, and since when both have been unchanged."""
+    """The state of a wait for a file or URL: its latest state and fingerprint, and since when both are unchanged."""
 
     state: str | None = None
     fingerprint: str = ""
@@ -209,7 +209,12 @@ class SensorCondition(BaseCondition):
 
 @dataclass(kw_only=True)
 class CacheProgress(Progress):
-    """How a cache lookup is counted in the statistics, and since when a follower has seen its leader idle."""
+    """The state of a task's wait for a cached result.
+
+    Attributes:
+        counted: The counter in the cache statistics under which the lookup is counted.
+        idle_since: Since when the other task that is to compute the result has been seen not to be running.
+    """
 
     counted: CacheOutcome | None = None
     idle_since: datetime | None = None
@@ -217,7 +222,9 @@ class CacheProgress(Progress):
 
 @dataclass(kw_only=True)
 class CacheCondition(BaseCondition):
-    """Waits until a cache key has a result, or until the task becomes the leader that computes it.
+    """Waits until the result cache has an entry for a key, or until this task is chosen to compute that entry.
+
+    The task that computes the entry is the key's *leader*.
 
     Attributes:
         queue_digest: A value that is equal for tasks that need the same workers and limits.
@@ -264,7 +271,7 @@ class Cancellation(NamedTuple):
 
 @dataclass(kw_only=True)
 class CallbackProgress(PollProgress):
-    """The latest poll of an external job, and its cancellation if one is in progress."""
+    """The state of a wait for an external job: the latest poll, and the job's cancellation if one is in progress."""
 
     cancellation: Cancellation | None = None
 
@@ -313,7 +320,7 @@ def load_conditions(wait: WaitRow) -> list[Condition]:
 
 
 def load_only_condition(wait: WaitRow, expected: type[ConditionT]) -> ConditionT:
-    """Return the condition of a wait for the cache or for a callback.
+    """Return the single condition of a wait that always has exactly one, such as a wait for the cache or a callback.
 
     Raises:
         ValueError: If the row is corrupt.
@@ -325,7 +332,7 @@ def load_only_condition(wait: WaitRow, expected: type[ConditionT]) -> ConditionT
 
 
 def dump_conditions(conditions: Sequence[Condition]) -> str:
-    """Serialize conditions without their progress."""
+    """Serialize wait conditions to JSON, leaving out the `progress` that their checks have recorded."""
     return _ENCODER.encode(conditions)
 
 

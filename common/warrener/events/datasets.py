@@ -24,7 +24,10 @@ _MAX_SCANNED_VERSIONS = 1_000
 
 
 class Announcement(NamedTuple):
-    """A new version of the partition `dataset`. A later announcement with the same `key` is a duplicate."""
+    """A notice that a new version of the data set partition `dataset` exists.
+
+    A later announcement with the same `key` is a duplicate.
+    """
 
     dataset: str
     by: str
@@ -44,14 +47,17 @@ def get_version_path(version: DatasetVersionRow) -> str:
 
 
 def serialize_version(version: DatasetVersionRow) -> dict[str, Json]:
-    """Return a version in the form in which expressions see it."""
+    """Return a data set version as the JSON object that workflow expressions can read."""
     segments = version.partition.split("/") if version.partition else []
     fields = {name: getattr(version, name) for name in ("partition", "version", "digest", "uri", "offset")}
     return {"dataset": get_display_name(version.topic), "segments": segments, **fields}
 
 
 def announce(journal: EventJournal, project: str, announcements: Sequence[Announcement]) -> list[DatasetVersionRow]:
-    """Add a version for each announcement, and return the versions. A duplicate returns the earlier version."""
+    """Record a new data set version for each announcement, and return the versions.
+
+    For a duplicate announcement, the version that was recorded earlier is returned.
+    """
     partitions = [split_data_path(project, announcement.dataset) for announcement in announcements]
     newest = journal.rows.get_latest_versions(partitions)
     earlier = journal.rows.versions.list_where_in(
@@ -91,7 +97,7 @@ def announce(journal: EventJournal, project: str, announcements: Sequence[Announ
 def record_checks(
     journal: EventJournal, project: str, version: DatasetVersionRow, results: Mapping[str, str], actor: str
 ) -> DatasetVersionRow:
-    """Add check results to a version. They replace earlier results with the same names."""
+    """Add data quality check results to a data set version. They replace earlier results with the same names."""
     checks = {**json.loads(version.checks), **results}
     return _update_version(
         journal, project, version, version._replace(state=derive_version_state(checks), checks=dump_json(checks)), actor
@@ -101,7 +107,7 @@ def record_checks(
 def retract_version(
     journal: EventJournal, project: str, version: DatasetVersionRow, actor: str, reason: str
 ) -> DatasetVersionRow:
-    """Retract a version permanently."""
+    """Mark a data set version as retracted, so that it is never used again, and return the updated version."""
     if version.state == VersionState.RETRACTED:
         return version
     message = f"by {actor} at {format_timestamp(journal.now)}{': ' * bool(reason)}{reason}"
@@ -134,7 +140,10 @@ def _recompute_freshness(journal: EventJournal, name: str) -> None:
 
 
 def _replay_version(rows: EventQueries, version: DatasetVersionRow) -> None:
-    """Replay a version for the consumers that skipped it while it was blocked, unless a newer version exists."""
+    """Deliver a data set version again to the triggers that skipped it while a failed quality check blocked it.
+
+    Nothing is delivered if the partition has a newer version.
+    """
     if rows.versions.count(1, after=version.offset, topic=version.topic, partition=version.partition):
         return
     entries = rows.entries.find(
@@ -148,9 +157,10 @@ def _replay_version(rows: EventQueries, version: DatasetVersionRow) -> None:
 def _publish_version(
     journal: EventJournal, project: str, row: DatasetVersionRow, before: DatasetVersionRow | None, actor: str
 ) -> DatasetVersionRow:
-    """Notify consumers, waits and administrators of a version's state.
+    """Write a data set version's state to the event journal, and raise or resolve the alert about its failed checks.
 
-    A consumer processes the version when it first reaches the quality that the consumer requires.
+    This notifies triggers and waiting tasks. A trigger processes the version when it first reaches the quality that the
+    trigger requires.
     """
     reached = max(row.reached, rank_version_state(row.state))
     body = {"value": serialize_version(row), "state": row.state, "by": actor, "from": row.reached, "to": reached}
@@ -211,7 +221,10 @@ def _save_versions(
 
 
 def update_freshness(journal: EventJournal, old: DatasetRow, row: DatasetRow) -> DatasetRow:
-    """Return the data set with the time at which it becomes stale, after a new version or a change of `max_age`."""
+    """Return a data set's row with an updated time at which it becomes stale, and resolve its staleness alert.
+
+    The row is returned unchanged unless its newest version or its `max_age` differs from that in `old`.
+    """
     if (old.newest_at, old.fresh_s) == (row.newest_at, row.fresh_s):
         return row
     if old.fresh_s is not None and old.due_at is None:

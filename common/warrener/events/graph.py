@@ -31,13 +31,13 @@ from warrener.workflow.spec.schedule import load_schedule
 from warrener.workflow.spec.triggers import DataReference, find_data_references, parse_trigger
 
 TopicLinks = Collection[tuple[str, str]]
-"""The links of a node, as (role, topic) pairs."""
+"""The topics that a workflow or event source uses, as (role, topic) pairs. A role is, for example, `produces`."""
 _MAX_VISITED_NODES = _REPLAY_BATCH_SIZE = 2_000
 _MAX_COMPARED_DATASETS, _MAX_SUGGESTION_CANDIDATES = 10, 100
 
 
 def get_workflow_links(project: str, definition: Mapping[str, Json]) -> TopicLinks:
-    """Return the links of a validated definition."""
+    """Return the topics that a workflow consumes, produces, awaits or checks for freshness, as (role, topic) pairs."""
     found = {
         ("consumes", split_data_path(project, item)[0]) for item in parse_trigger(definition, []).get("datasets", ())
     }
@@ -52,7 +52,10 @@ def get_workflow_links(project: str, definition: Mapping[str, Json]) -> TopicLin
 
 
 def get_window_link(project: str, condition: Mapping[str, Json]) -> tuple[str, str] | None:
-    """Return the link for a window that requires the current period. A window in the past cannot form a cycle."""
+    """Return the `awaits` link to the workflow that a condition waits for, or None if the wait cannot form a cycle.
+
+    Only a condition that requires that workflow's runs of the current period, not just past ones, can form a cycle.
+    """
     window = parse_window(condition["runs"])
     needs_present = window.last >= 0 and not window.counts_runs and "at_least" not in condition
     return ("awaits", format_topic("trigger", project, condition["workflow"])) if needs_present else None
@@ -71,7 +74,7 @@ def find_shortest_cycle(start: str, get_successors: Callable[[str], Iterable[str
 
 
 def find_loops(rows: EventQueries, project: str, workflow: str, links: TopicLinks) -> Iterator[str]:
-    """Yield a message for each kind of cycle that a workflow with these links would form with the deployed ones."""
+    """Yield an error if a workflow would form a cycle with deployed ones, by triggering or by awaiting each other."""
     own_node = format_topic("trigger", project, workflow)
 
     def list_topics(node: str, role: str) -> list[str]:
@@ -117,7 +120,10 @@ def find_misspelled_datasets(rows: EventQueries, project: str, links: TopicLinks
 
 
 def link_workflow(journal: EventJournal, deployed: DeploymentRow, definition: Mapping[str, Json] | None) -> None:
-    """Activate the trigger and links of a newly deployed version, or remove them if `definition` is None."""
+    """Register the trigger, topic links and data set `max_age` values of a newly deployed workflow version.
+
+    If `definition` is None, they are removed instead.
+    """
     project, name = deployed.project, format_topic("trigger", deployed.project, deployed.workflow)
     rule = {} if definition is None else parse_trigger(definition, [])
     old = _replace_links(journal, name, () if definition is None else get_workflow_links(project, definition))
@@ -143,7 +149,7 @@ def link_workflow(journal: EventJournal, deployed: DeploymentRow, definition: Ma
 
 
 def link_source(journal: EventJournal, source: str, rule: Mapping[str, Json], actor: str) -> None:
-    """Activate the rule of an event source. An empty rule removes the source."""
+    """Register an event source with the rule that says how to handle its events. An empty rule removes the source."""
     name, project = format_source_topic(source), rule.get("project", "")
     links = [("consumes", name)] if rule else []
     if product := rule.get("map", {}).get("announce"):
@@ -153,7 +159,10 @@ def link_source(journal: EventJournal, source: str, rule: Mapping[str, Json], ac
 
 
 def _replace_links(journal: EventJournal, name: str, links: TopicLinks) -> Sequence[TopicLinkRow]:
-    """Replace a node's links, and return the old ones. A new topic is consumed from the current offset on."""
+    """Replace the topic links of a workflow or event source, and return the old links.
+
+    A newly linked topic is consumed from the journal's current offset on.
+    """
     old = journal.rows.links.list_where_in("name", [name])
     journal.rows.links.delete(row[:3] for row in old if (row.role, row.topic) not in links)
     journal.rows.links.put(*(TopicLinkRow(name, *link, journal.offset) for link in links), keep_existing=True)
@@ -177,12 +186,15 @@ def _upsert_consumer(journal: EventJournal, new: ConsumerRow) -> None:
 
 
 def _get_batching_fields(row: ConsumerRow) -> list[Json]:
-    """Return the fields of a rule that determine which entries are grouped, and when."""
+    """Return the fields of an event consumer's rule that determine which events are batched together, and when."""
     return [*map(json.loads(row.rule).get, ("datasets", "when", "key", "wait", "consume", "batch", "debounce"))]
 
 
 def _replay_held_entries(rows: EventQueries, consumer: str) -> None:
-    """Mark a consumer's held entries for replay. Their keys are cleared, or each would be a duplicate of itself."""
+    """Discard a consumer's pending batches, and mark the events that were waiting in them to be processed again.
+
+    Their deduplication keys are cleared, or each event would count as a duplicate of itself.
+    """
     rows.pending_batches.delete_where(consumer=consumer)
     while held := rows.deliveries.find(_REPLAY_BATCH_SIZE, after=0, consumer=consumer, outcome=DeliveryOutcome.HELD):
         rows.deliveries.put(*(delivery._replace(outcome=DeliveryOutcome.REPLAYED, key=None) for delivery in held))
@@ -192,7 +204,7 @@ _MAX_VALIDATED_WINDOWS = 20
 
 
 def list_run_windows(definition: Mapping[str, Json]) -> list[DataReference]:
-    """Return the first few distinct windows of a definition over other workflows, each with its time zone."""
+    """Return the first few distinct `awaits` conditions on runs of other workflows, each with its time zone."""
     schedule, self_names = definition.get("schedule"), (None, SELF_WORKFLOW, definition["workflow"])
     zone = schedule.get("zone", "UTC") if isinstance(schedule, dict) else "UTC"
     found = {
@@ -207,7 +219,11 @@ def list_run_windows(definition: Mapping[str, Json]) -> list[DataReference]:
 
 
 def validate_run_windows(tx: Transaction, run: RunRow, windows: Sequence[DataReference]) -> Iterator[str]:
-    """Yield a message for each window that forms a cycle, names an unknown workflow or contains no occurrence."""
+    """Yield an error for each wait for other workflows' runs that could never end.
+
+    That is the case if the wait forms a cycle, names an unknown workflow, or covers none of that workflow's scheduled
+    times.
+    """
     links = {link for window_ref in windows if (link := get_window_link(run.project, window_ref.fields))}
     yield from find_loops(tx.events, run.project, run.workflow, links)
     for window_ref in windows:

@@ -1,7 +1,7 @@
-"""The event journal, its retention, and subscriptions.
+"""The event journal, an append-only log of events in the database, with its retention and subscriptions.
 
-`EventJournal` represents one pass. It holds the journal's lock, assigns offsets, and notifies the waits and consumers
-that new entries affect.
+`EventJournal` represents one transaction on the journal, called a *pass*. It holds the journal's lock, assigns offsets,
+and notifies the waits and consumers that new entries affect.
 
 Expired entries and cached results are deleted. An entry is retained until every consumer has reached a final outcome
 for it.
@@ -38,7 +38,10 @@ TIME_SLICE_S = 0.1
 
 
 class EventJournal:
-    """The locked journal during one pass. New entries and `changes` are written at the end of the pass."""
+    """Write access to the event journal during one transaction, called a *pass*, which holds the journal's lock.
+
+    New entries and `changes` are written at the end of the pass.
+    """
 
     def __init__(self, tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         self.tx, self.rows, self.now = tx, tx.events, now
@@ -55,7 +58,7 @@ class EventJournal:
 
     @property
     def is_over_budget(self) -> bool:
-        """Whether the estimated cost or the measured CPU time requires leaving the remaining work to the next pass."""
+        """Whether this transaction has used up its estimated cost or CPU time, and must leave the rest for the next."""
         return self.cost >= _MAX_TRANSACTION_COST or self.cpu_clock() - self._started_s >= TIME_SLICE_S
 
     def reset_budget(self, cost: int) -> None:
@@ -64,7 +67,7 @@ class EventJournal:
 
     @contextmanager
     def open_budget(self) -> Iterator[EvaluationBudget]:
-        """Provide a budget for evaluating expressions. Their cost is added to this pass."""
+        """Provide a cost and CPU limit for evaluating expressions, and add what they use to this transaction's cost."""
         eval_budget = EvaluationBudget(EXPRESSION_BUDGET)
         try:
             with CpuLimit(self.cpu_clock):
@@ -115,7 +118,10 @@ def delete_expired_results(journal: EventJournal, limit: int) -> None:
 
 
 def delete_expired_entries(journal: EventJournal, limit: int) -> None:
-    """Delete expired entries and their deliveries. Entries that are still needed are reconsidered after a week."""
+    """Delete expired journal entries and their delivery records.
+
+    An entry that a consumer still needs is kept, and is reconsidered after a week.
+    """
     rows, expired = journal.rows, journal.rows.entries.list_due(journal.now, limit)
     links = rows.links.list_where_in("topic", (row.topic for row in expired), role="consumes")
     consumers = rows.consumers.get(row.name for row in links)

@@ -1,4 +1,4 @@
-"""Stores and invalidates cached results, and ends a task's leadership of a cache key."""
+"""Stores and invalidates cached task results. The one task that computes a key's result is called its *leader*."""
 
 from __future__ import annotations
 
@@ -18,11 +18,14 @@ from warrener.events.journal import EventJournal
 from warrener.events.topics import CACHE_TOPIC
 
 _MIN_RETENTION = timedelta(hours=1)
-"""The minimum retention of a result, so that waiting followers receive it however short its `ttl` is."""
+"""The minimum time a result is kept, so that the tasks already waiting for it get it however short its `ttl` is."""
 
 
 def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = None, attempt: int = 0) -> None:
-    """Store the output if the wait's task leads its key. Without an output, the next follower becomes the leader."""
+    """Store the output of a finished task in the result cache, if it was the task chosen to compute that cache entry.
+
+    Without an output, the entry is deleted, so that the next task waiting for the same key computes it instead.
+    """
     if not wait.has_progress or (condition := load_only_condition(wait, CacheCondition)).progress.counted != "executed":
         return
     result = journal.rows.results.get_one(condition.key)
@@ -43,7 +46,11 @@ def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = Non
 
 
 def release_leader(journal: EventJournal, wait: WaitRow) -> WaitRow:
-    """Release the key of a blocked leader to the next follower. Return the leader's wait, now counted as waiting."""
+    """Let the next waiting task compute a cache entry, because the task that was chosen to compute it cannot start.
+
+    Returns:
+        The wait of the replaced task, which the cache statistics now count as waiting.
+    """
     condition = load_only_condition(wait, CacheCondition)
     result = journal.rows.results.get_one(condition.key)
     if result is not None and result.ticket == wait.ticket and result.output is None:

@@ -11,7 +11,7 @@ from warrener.core.task_states import WaitType
 EVENT_WAIT_TYPES = (WaitType.AWAITS, WaitType.CACHE, WaitType.CALLBACK)
 """The types of the waits that the event processor manages, in the order in which they occur."""
 CACHE_TOPIC = "cache"
-"""The topic through which waits are notified that a cache key has a new result or has lost its leader."""
+"""The topic that notifies waiting tasks when a cache key gets a result, or when its task stops computing it."""
 
 
 def format_topic(
@@ -38,7 +38,7 @@ def split_data_path(project: str, path: str) -> tuple[str, str]:
 
 
 def format_task_key(ref: TaskRef) -> str:
-    """Return the key that identifies a task in inbox items and in priority inheritance."""
+    """Return `RUN/N`, the string that identifies a task to the event processor."""
     return f"{ref.run}/{ref.n}"
 
 

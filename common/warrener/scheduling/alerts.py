@@ -231,7 +231,7 @@ class Alert:
 
     @property
     def incident(self) -> str:
-        """The key of the incident that this alert belongs to."""
+        """The key, made of the kind and the subject, that all alerts about the same problem share."""
         return build_incident_key(self.kind, self.subject)
 
 

@@ -43,7 +43,7 @@ class Circuit(NamedTuple):
         )
 
     def can_probe(self, now: datetime) -> bool:
-        """Return whether a probe is due. It is also due if the clock was set back."""
+        """Return whether it is time to test the unavailable target again. It also is if the clock was set back."""
         return self.next_try_at is not None and not now < self.next_try_at <= now + MAX_PROBE_DELAY
 
     def record_probe(self, prober: int | None, now: datetime) -> Circuit:
@@ -61,9 +61,9 @@ class Circuit(NamedTuple):
 
 
 def get_circuit_name(task_queue: str) -> str | None:
-    """Return the name of a task queue's circuit, or None for the `env` and `stage` queues.
+    """Return the name of the circuit breaker that guards a task queue, or None for the `env` and `stage` queues.
 
-    The queue of any Python app has a `external:` circuit.
+    The name is `external:APP` for the queue of a Python app, and `target:TARGET` for that of a job target.
     """
     app, target = get_queue_app(task_queue), get_queue_target(task_queue)
     return f"external:{app}" if app else target and f"target:{target}"

@@ -22,7 +22,7 @@ MAX_BATCH_SIZE = 50
 """The maximum number of short calls per dispatch message. Larger batches gain little and delay urgent tasks."""
 
 BRIEF_BATCH_DURATION = timedelta(milliseconds=2)
-"""Calls with at most this total run time go to a worker in one message, because a second would cost more than it saves.
+"""Function calls with at most this total run time are sent in one message, as a second would cost more than it saves.
 """
 
 LONG_TASK_DURATION = timedelta(milliseconds=50)
@@ -49,7 +49,7 @@ class DispatchCredit(NamedTuple):
 def compute_credit(
     *, slots: int, in_flight: int, per_second: float, max_prefetch: float = math.inf, ending_soon: float = math.inf
 ) -> DispatchCredit:
-    """Return the credit of a task queue, which is never negative and is zero if there are no workers.
+    """Return how many more slots' worth of tasks may be dispatched to a task queue now. Without workers, it is zero.
 
     Args:
         slots: The number of slots available to this scheduler.
@@ -83,7 +83,7 @@ def divide_slots(slots: int, demands: Mapping[str, int]) -> dict[str, int]:
 
 
 def weight_demands(slots: int, demands: Mapping[str, int], weights: Mapping[str, float]) -> dict[str, int]:
-    """Cap the schedulers' demands by weighted max-min fairness, and return them in hundredths of a slot.
+    """Return each scheduler's demand for slots, capped at its weighted max-min fair share, in hundredths of a slot.
 
     A scheduler with weight zero has no waiting tasks, and keeps the slots that it is using.
     """
@@ -98,7 +98,9 @@ def weight_demands(slots: int, demands: Mapping[str, int], weights: Mapping[str,
 
 
 class ReserveAllocation(NamedTuple):
-    """A scheduler's use of the unreserved slots of a queue with a strict reserve, from its published demand.
+    """One scheduler's share and use of a task queue's unreserved slots, as derived from its published demand.
+
+    It is used for task queues in which some slots are strictly reserved for a task class.
 
     Attributes:
         share: The number of unreserved slots that the scheduler is entitled to.
@@ -114,7 +116,7 @@ class ReserveAllocation(NamedTuple):
 
 
 def choose_next_scheduler(allocations: Mapping[str, ReserveAllocation]) -> str | None:
-    """Return the only scheduler that may dispatch, or None if all may.
+    """Return the scheduler whose turn it is to use a task queue's unreserved slots, or None if all may use them.
 
     If any scheduler's next task is larger than its share, the schedulers take turns, starting with the one that has
     been idle for longest.
@@ -125,10 +127,10 @@ def choose_next_scheduler(allocations: Mapping[str, ReserveAllocation]) -> str |
 
 
 def divide_strict_slots(slots: int, allocations: Mapping[str, ReserveAllocation]) -> dict[str, int]:
-    """Return how many slots each scheduler may use, such that no free slot is assigned twice.
+    """Return how many of a task queue's unreserved slots each scheduler may use, so that none is assigned twice.
 
-    While some schedulers exceed their share, the free slots are divided among the others in proportion to their
-    deficit.
+    While some schedulers exceed their share, the free slots are divided among the others in proportion to how far each
+    is below its share.
     """
     deficits = {name: max(0, allocation.share - allocation.taken) for name, allocation in allocations.items()}
     free, total_deficit, assigned = (

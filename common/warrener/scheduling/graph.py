@@ -16,7 +16,9 @@ from typing import TypeVar
 
 
 def compute_upward_ranks(needs: Sequence[Sequence[int]], expected_s: Sequence[float]) -> list[float]:
-    """Return the upward rank of each task in seconds, in time linear in the number of tasks and edges.
+    """Return each task's critical path: the longest expected time, in seconds, from its start to the end of its run.
+
+    This takes time linear in the number of tasks and edges.
 
     Args:
         needs: For each task number, the numbers of its dependencies. The graph must have no cycles.

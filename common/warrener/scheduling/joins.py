@@ -18,10 +18,10 @@ from warrener.core.task_states import TaskState
 
 
 class EdgeVerdict(IntFlag):
-    """The verdict on an edge whose upstream task has finished.
+    """What the result of a finished upstream task means for a task that depends on it.
 
-    The verdicts that a join needs later are stored in the task's row as a bit mask. A neutral edge only makes the
-    downstream task wait, and does not affect the decision.
+    The dependency is satisfied, void (the run took another branch), broken (by a failure), or neutral. A neutral one
+    only makes the downstream task wait. The verdicts that are needed later are stored in that task's row as a bit mask.
     """
 
     NEUTRAL = 0
@@ -31,7 +31,7 @@ class EdgeVerdict(IntFlag):
 
 
 class JoinDecision(StrEnum):
-    """What happens to a task once its join is decided."""
+    """Whether a task runs, is skipped or fails, given the results of its dependencies."""
 
     RUN = "run"
     SKIP = "skip"
@@ -39,7 +39,7 @@ class JoinDecision(StrEnum):
 
 
 class JoinMode(StrEnum):
-    """The rule by which a task combines the verdicts of its dependencies."""
+    """The rule by which the results of a task's dependencies decide whether it runs, like Airflow's trigger rule."""
 
     ALL_SUCCEEDED = "all_succeeded"
     NONE_FAILED = "none_failed"
@@ -125,7 +125,7 @@ JOIN_RULES: Mapping[JoinMode, JoinRule] = {
 def evaluate_edge(
     condition: str | None, state: TaskState, chosen_case: str | None = None, *, has_started: bool = True
 ) -> EdgeVerdict:
-    """Return the verdict on an edge.
+    """Return whether a finished upstream task satisfies a dependency, makes it void (another branch), or breaks it.
 
     Args:
         condition: The edge's condition as stored in the database. None means `succeeded`.
@@ -144,16 +144,16 @@ def evaluate_edge(
 def evaluate_join(
     mode: JoinMode, seen: EdgeVerdict, verdict: EdgeVerdict, remaining: int
 ) -> tuple[JoinDecision | None, EdgeVerdict]:
-    """Apply the verdict on one more edge to a join.
+    """Decide whether a task runs, is skipped, fails or keeps waiting, after one more of its dependencies has finished.
 
     Args:
         mode: The task's join mode.
-        seen: The verdicts that were stored for the earlier edges.
-        verdict: The verdict on this edge.
+        seen: The verdicts that were stored for the dependencies that finished earlier.
+        verdict: The verdict on this dependency.
         remaining: The number of dependencies that have not finished yet.
 
     Returns:
-        The decision, or None if the join is still undecided, and the verdicts to store.
+        The decision, or None if the task keeps waiting, and the verdicts to store.
     """
     rule = JOIN_RULES[mode]
     if verdict in rule.immediate:

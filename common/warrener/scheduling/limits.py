@@ -31,7 +31,10 @@ T = TypeVar("T")
 
 
 class LimitUse(NamedTuple):
-    """A task's use of a limit. `keep` says whether it is held per attempt or per task."""
+    """The number of units of a named limit that a task needs.
+
+    `keep` says whether the units are released after each attempt, or only when the task finishes.
+    """
 
     name: str
     units: int
@@ -39,7 +42,7 @@ class LimitUse(NamedTuple):
 
 
 def merge_limit_uses(uses: Iterable[LimitUse]) -> tuple[LimitUse, ...]:
-    """Return each limit once, with its largest `units` and its longest `keep`."""
+    """Merge the entries that name the same limit, using the most units and the longest holding time among them."""
     found: dict[str, LimitUse] = {}
     for use in uses:
         other = found.get(use.name, use)
@@ -106,7 +109,10 @@ class LimitAllocation(NamedTuple):
 
 
 class LimitShare(NamedTuple):
-    """The new `size` of an allocation, and the `cap` on its use. Usage above `cap` is released as tasks finish."""
+    """A scheduler's share of a concurrency limit: `size` is allocated to it, and it may start tasks up to `cap`.
+
+    `size` exceeds `cap` while running tasks still use the difference, which is released as they finish.
+    """
 
     size: int
     cap: int

@@ -24,7 +24,7 @@ class MapPolicy:
 
 
 class MapCounts(Protocol):
-    """A map's item counts: the total (`size`), and how many were created (`made`), have finished and have failed."""
+    """A map's total number of items (`size`), and how many of them were created, have ended and have failed."""
 
     size: int
     created: int

@@ -83,7 +83,11 @@ class QueueTimeAssigner:
         return self._queued_at
 
     def assign_lifo(self, now: datetime, starvation_timeout: timedelta) -> datetime:
-        """Return the queue time of a task that is ordered newest first within each `starvation_timeout`."""
+        """Return the queue time for a task with last-in, first-out ordering.
+
+        All such tasks that become ready within one `starvation_timeout` get the same time, so that the newest of them
+        can go first, but none can overtake the tasks of an earlier period.
+        """
         self._only_run = None
         if not timedelta() <= now - self._lifo_queued_at < starvation_timeout:
             self._lifo_queued_at = now
@@ -91,12 +95,12 @@ class QueueTimeAssigner:
 
 
 def get_initial_level(priority: int) -> int:
-    """Return the level of a task that has just become ready."""
+    """Return the priority level (9 − priority, so that 0 goes first) of a task that has just become ready."""
     return BOTTOM_LEVEL - priority
 
 
 def get_aged_level(priority: int, waited: timedelta) -> int:
-    """Return the level of a task that has been ready for `waited`, including ageing."""
+    """Return the priority level (0 goes first) of a task that has been ready for `waited`. Waiting lowers it."""
     return max(TOP_LEVEL, get_initial_level(priority) - min(MAX_AGEING_LEVELS, max(0, waited // AGEING_INTERVAL)))
 
 
@@ -114,7 +118,10 @@ class StarvationGuard:
     """The intermediate priority that was served most recently."""
 
     def get_owed_priority(self, waiting: Collection[int], leading: int, period: int) -> int | None:
-        """Return the priority that is owed the next start, or None if it goes to `leading` as usual."""
+        """Return the lower priority that must get the next task start so that it does not starve.
+
+        The result is None if the start goes to the first priority in line, `leading`, as usual.
+        """
         position = (self.starts + 1) % period
         if position == 0:
             return min(waiting)
@@ -126,28 +133,28 @@ class StarvationGuard:
         )
 
     def record_start(self, owed: int | None, period: int) -> StarvationGuard:
-        """Return the guard's state after a start. `owed` is what `get_owed_priority` returned for that start."""
+        """Return a copy of the guard with one more task start counted. `owed` is the result of `get_owed_priority`."""
         return StarvationGuard(
             self.starts + 1, owed if owed is not None and (self.starts + 1) % period else self.last_middle_priority
         )
 
 
 FAIR_SHARE_QUANTUM_S = 0.1
-"""The slot-seconds of very short tasks that a share key may start in one turn.
+"""How much expected work, in slot-seconds, one owner or project may start in a row before fair share moves on.
 
-Starting several together is cheaper, because rows of the same run are faster to write.
+Starting several very short tasks together is cheaper, because rows of the same run are faster to write.
 """
 DEFAULT_SHARE_KEY = "*"
-"""The entry in a table of weights that applies to every share key without its own entry."""
+"""The key of the fair-share weight that applies to every owner or project without a weight of its own."""
 
 
 def compute_decay(elapsed_s: float, half_life_s: float) -> float:
-    """Return the fraction of a charge that remains after `elapsed_s` seconds."""
+    """Return the fraction of recorded fair-share usage that still counts after `elapsed_s` seconds."""
     return math.pow(0.5, max(0.0, elapsed_s) / half_life_s)
 
 
 def get_share_weight(key: str, weights: Mapping[str, float]) -> float:
-    """Return the weight of a share key, which defaults to 1."""
+    """Return the fair-share weight of an owner or a project, which defaults to 1."""
     return weights.get(key) or weights.get(DEFAULT_SHARE_KEY, 1.0)
 
 

@@ -30,7 +30,7 @@ class VersionState(StrEnum):
 
 
 def rank_version_state(state: str) -> int:
-    """Return a number for comparing a version's state with a required quality. Zero means unusable."""
+    """Return the quality of a data set version as a number: 2 if checked, 1 if only announced, and 0 if unusable."""
     return {"announced": 1, "checked": 2}.get(state, 0)
 
 

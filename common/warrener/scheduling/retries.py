@@ -148,7 +148,7 @@ def _parse_factor(value: str) -> float:
 
 
 def _parse_growth(value: Any, parse: Any) -> Any:
-    """Parse a growth setting, which is either a factor or a list of the amounts for successive retries."""
+    """Parse how a resource grows on retries: either a factor such as `2x`, or a list of the amounts for each retry."""
     if isinstance(value, str):
         return _parse_factor(value)
     if not isinstance(value, (list, tuple)) or not 1 <= len(value) <= _MAX_STEPS:
@@ -234,7 +234,7 @@ class ResourceGrowth(BaseModel):
         return value | {"max": {growing[0]: maximum}}
 
     def compute_amount(self, resource: GrowableResource, initial: float, times: int) -> float | None:
-        """Return the amount of a resource after `times` tries ran out of it, or None if it cannot grow further.
+        """Return the timeout or memory for the next try, after `times` tries ran out of it, or None if it cannot grow.
 
         `initial` is the amount for the first try. Amounts are in seconds or bytes.
         """
@@ -362,7 +362,7 @@ class RetryPolicy(ShortFormModel):
     def compute_amount(
         self, resource: GrowableResource, initial: float, failed: Iterable[FailureNames]
     ) -> float | None:
-        """Return the amount of a resource for the try after these failures, or None if it cannot grow further."""
+        """Return the timeout or memory for the try after these failures, or None if it cannot grow any further."""
         times = sum(any(RESOURCE_BY_CAUSE.get(name) == resource for name in names) for names in failed)
         return initial if self.grow is None else self.grow.compute_amount(resource, initial, times)
 
@@ -376,7 +376,7 @@ class RetryPolicy(ShortFormModel):
 
 
 def get_failure_names(cause: str, exit_code: int | None = None) -> FailureNames:
-    """Return the names that match a failure: its cause and, if the cause has an exit code, `exit:CODE`."""
+    """Return the names by which a retry policy can refer to a failure: its cause, and `exit:CODE` if it has a code."""
     if exit_code is None or cause not in _CAUSES_WITH_EXIT_CODE:
         return frozenset({cause})
     return frozenset({cause, f"exit:{to_shell_exit_code(exit_code)}"})

@@ -17,7 +17,10 @@ from warrener.core.ids import RunId
 
 @dataclass(slots=True)
 class RunThrottle:
-    """The limits of one run and the number of active tasks, by group. The group "" contains every task of the run."""
+    """The `max_parallel` limits of one run and its task groups, and the number of active tasks under each.
+
+    The group "" contains every task of the run.
+    """
 
     limits: Mapping[str, int]
     active: Counter[str] = field(default_factory=Counter)
@@ -39,7 +42,7 @@ class RunThrottle:
             self.active[group] += delta
 
     def update_lent(self, run: RunId, child: RunThrottle) -> int:
-        """Update the number of slots that a child run has borrowed, and return the change."""
+        """Update how many of this run's `max_parallel` slots a child run has borrowed, and return the change."""
         borrowed = max(0, child.active[""] - 1)
         change = borrowed - self.lent.pop(run, 0)
         if borrowed:

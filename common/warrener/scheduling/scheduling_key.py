@@ -44,7 +44,7 @@ class SchedulingKey(NamedTuple):
     waits_for_lost_site: bool = False
     """Whether a cross-site job has `on_site_lost: wait`."""
     crashes: int = 0
-    """The number of worker crashes that the task may have caused, up to the number that makes it a suspect."""
+    """The number of worker crashes that the task may have caused, capped at `SUSPECT_CRASH_COUNT`."""
     retained_limits: int = 0
     """The number of its limits that the task retains from an earlier attempt."""
     has_deadline: bool = False
@@ -53,10 +53,10 @@ class SchedulingKey(NamedTuple):
 
     @property
     def tier(self) -> int:
-        """The priority for the starvation guard, in which tasks with a deadline rank above their peers."""
+        """The priority on a finer scale, on which a task with a deadline ranks just above one without."""
         return 2 * self.priority + self.has_deadline
 
     @property
     def planned(self) -> SchedulingKey:
-        """The key with only the fields that planning sets."""
+        """A copy of the key with only the fields known when the run is planned: task queue, limits and site."""
         return SchedulingKey(self.task_queue, self.limits, self.site)

@@ -176,7 +176,10 @@ class TaskPolicy(BaseModel):
 
     @property
     def sets_affinity(self) -> bool:
-        """Whether the task has `together` without `with`, so that its location decides that of the others."""
+        """Whether the worker that runs this task decides where the run's other tasks with `together` are placed.
+
+        This is the case if the task has `together` without `with`.
+        """
         return self.together is not None and not self.together.tasks
 
     @cached_property
@@ -190,7 +193,7 @@ class TaskPolicy(BaseModel):
         return dump_json([*self.groups] if self.group is None else [*self.groups, self.group])
 
     def model_copy(self, *, update: Mapping[str, Any] | None = None, deep: bool = False) -> Self:
-        """Return a copy with some fields replaced. Pydantic would also copy the cached texts, which are outdated."""
+        """Return a copy with some fields replaced, without the cached JSON texts, which would be outdated."""
         copy = super().model_copy(update=update, deep=deep)
         for name in ("text", "groups_text"):
             vars(copy).pop(name, None)

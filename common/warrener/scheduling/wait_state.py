@@ -63,7 +63,9 @@ class CacheHit:
 
 @dataclass(frozen=True)
 class WaitState:
-    """The value of a task's `wait_state` column.
+    """A task's progress through its `awaits` conditions, the result cache and `defer`, stored in `wait_state`.
+
+    A *ticket* is the random ID of one wait.
 
     Attributes:
         ticket: The ticket of the wait that is in progress.
@@ -78,7 +80,7 @@ class WaitState:
         released_ticket: The ticket under which it has just given up that role.
         handovers: How often it has given up that role.
         cache_hit: The result whose files are being copied, or could not be copied.
-        cache_attempt: The request for the worker, if the next attempt is a cache attempt.
+        cache_attempt: The request for the worker, if the next attempt only hashes inputs or copies cached files.
         defer_tokens: The callback tokens of the task's recent tries, oldest first.
         token_tries: The value of the task's `tries` when it got the last token.
         external_job_id: The ID of the external job that the task has launched.
@@ -103,7 +105,7 @@ class WaitState:
 
     @property
     def history(self) -> WaitState:
-        """The part of the state that is kept when the task starts over."""
+        """A copy with only the last `awaits` wait and its values, which are kept when the task starts over."""
         return WaitState(last_await=self.last_await, awaited=self.awaited)
 
     @property

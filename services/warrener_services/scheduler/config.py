@@ -71,7 +71,11 @@ class SchedulerConfig:
         return now + self.get_lease(row) + LEASE_MARGIN
 
     def get_dispatch_due_time(self, now: datetime, *, is_shared: bool) -> datetime:
-        """Return when to check an unclaimed dispatch. This is sooner for a specific worker, which may be dead."""
+        """Return when a task that is dispatched now times out if no worker has claimed it.
+
+        The time is earlier for a task sent to a specific worker than for one in a shared queue, as that worker may be
+        dead.
+        """
         return now + (self.dispatch_timeout if is_shared else min(self.dispatch_timeout, HEARTBEAT_OVERDUE_AFTER))
 
 

@@ -135,7 +135,7 @@ class SchedulerEngine:
         self.state = SchedulerState(fleet=WorkerRegistry(config.max_workers))
 
     def load(self, tx: Transaction, epochs: Mapping[int, int], now: datetime) -> list[Message]:
-        """Replace the state with that of these shards, and return up to `OUTBOX_BATCH_SIZE` unsent outbox messages."""
+        """Load the state of these shards from the database, and return a first batch of unsent outbox messages."""
         # Replace the state before loading it, so that a rebalance in progress sees that its requests are outdated.
         previous, self.state = self.state, self.state.create_successor(epochs, now)
         self.state.load(tx, previous, self._config, now)
@@ -179,7 +179,7 @@ class SchedulerEngine:
     def build_planning_job(
         self, run: RunId, expansion: ChunkedExpansion, now: datetime
     ) -> NewRunPlanningJob | ReopenPlanningJob:
-        """Return the background job that plans a large run, or the reopening of one."""
+        """Return the background job that creates the tasks of a new large run, or reopens those of a finished one."""
         if expansion.command is None:
             return NewRunPlanningJob(run, now)
         shard = get_run_shard(run)
@@ -264,7 +264,7 @@ def _run_timers(tick: Tick) -> None:
 
 
 def _propagate(tick: Tick, *, poll: bool) -> None:
-    """Apply the results of finished tasks, and give the slots of finished runs to schedules and waiting runs."""
+    """Apply the results of finished tasks, and start the scheduled and waiting runs for which there is now room."""
     tick.cpu.next_phase()
     _propagate_results(tick)
     tick.cpu.next_phase()
@@ -275,7 +275,7 @@ def _propagate(tick: Tick, *, poll: bool) -> None:
 
 
 def _dispatch(tick: Tick) -> None:
-    """Send ready tasks to workers, and tell the other schedulers what is left."""
+    """Send ready tasks to workers, and publish this scheduler's remaining demand for slots to the other schedulers."""
     request_worker_attributes(tick)
     tick.state.attempts.update_rates(tick.now)
     tick.state.clean_up(tick.now)
@@ -285,7 +285,7 @@ def _dispatch(tick: Tick) -> None:
 
 
 def _commit(tick: Tick, sent: Sequence[str], postponed: list[Delivery]) -> tuple[TickEffects, ChangeSet]:
-    """Return the actions to perform after the commit, and the changes to write."""
+    """Finish a tick, and return the actions to perform after the commit and the database changes to write."""
     request_schedule_refreshes(tick)
     tick.state.quarantine_unreadable(tick.tx, tick.now)
     has_inbox_items = notify_event_processor(tick)

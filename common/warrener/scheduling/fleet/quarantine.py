@@ -52,7 +52,10 @@ class HostQuarantine:
 
 
 def record_host_failure(record: HostQuarantine | None, host: str, reason: str, now: datetime) -> HostQuarantine:
-    """Return a host's record after another failure. A failure during a quarantine is from older work and is ignored."""
+    """Return a host's failure record with one more failure counted, which may put the host in quarantine.
+
+    A failure during a quarantine comes from work that started earlier, and is ignored.
+    """
     if record is None or record.is_expired(now):
         record = HostQuarantine(host, 0, 0, None, "", now)
     if record.is_quarantined(now):
@@ -66,7 +69,7 @@ def record_host_failure(record: HostQuarantine | None, host: str, reason: str, n
 
 
 def record_host_success(record: HostQuarantine, now: datetime) -> HostQuarantine | None:
-    """Return a host's record after a success, or None if the record should be deleted.
+    """Return None if a task's success clears its host's failure record, and otherwise the unchanged record.
 
     A success during a quarantine is from work that started earlier, so it does not end the quarantine.
     """

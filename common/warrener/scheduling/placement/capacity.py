@@ -35,7 +35,7 @@ from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 
 @dataclass(slots=True, eq=False)
 class NodeCohort:
-    """Nodes that have the same cost for every candidate, apart from each node's own `delay_ms`."""
+    """A group of workers on which any task has the same placement cost, apart from each worker's own `delay_ms`."""
 
     members: list[int]
     min_delay_ms: int
@@ -46,7 +46,7 @@ CohortCost = tuple[int, NodeCohort]
 
 
 class PlacementCostTable:
-    """Computes and caches the costs of candidates on a set of nodes, regardless of their free capacity."""
+    """Computes and caches the cost of placing each kind of task on each worker, regardless of free capacity."""
 
     def __init__(self, nodes: Sequence[PlacementNode], candidates: Iterable[PlacementCandidate] = ()) -> None:
         """Create a table. Passing the expected `candidates` in advance avoids rebuilding the cohorts later."""
@@ -56,9 +56,9 @@ class PlacementCostTable:
         self._build_cohorts(frozenset[str]().union(*(candidate.names for candidate in candidates)))
 
     def get_costs(self, candidate: PlacementCandidate) -> list[CohortCost]:
-        """Return the cohorts that can run a task, each with its cost.
+        """Return the groups of equivalent workers that can run a task, each with the cost of placing the task there.
 
-        A node that has some of the task's inputs cached also appears on its own, with a lower cost.
+        A worker that has some of the task's inputs cached also appears on its own, with a lower cost.
         """
         cohort_costs = self._costs_by_candidate.get(candidate)
         if cohort_costs is None:
@@ -82,7 +82,7 @@ class PlacementCostTable:
         return min([cost + cohort.min_delay_ms for cost, cohort in self.get_costs(candidate)], default=0)
 
     def _compute_costs(self, candidate: PlacementCandidate) -> dict[int, int]:
-        """Return a task's cost, excluding cache misses, by the index of each eligible cohort."""
+        """Return a task's placement cost, excluding cache misses, by the index of each worker group that can run it."""
         eligible, samples = self._find_eligible(candidate), self._samples
         for requirement in candidate.requires:
             eligible = eligible & self._find_matching(requirement)
@@ -125,7 +125,10 @@ class PlacementCostTable:
         return self._matches[requirement]
 
     def _build_cohorts(self, names: frozenset[str]) -> None:
-        """Regroup the nodes so that each cohort agrees on the named attributes. A reserved node is its own cohort."""
+        """Group the workers so that those in a group have equal values for the named attributes.
+
+        A worker that is reserved for a large task forms a group of its own.
+        """
         self._names, self._cohorts, self._cohort_of = names, list[NodeCohort](), list[int]()
         self._matches: dict[WorkerPredicate, frozenset[int]] = {}
         self._eligible: dict[object, frozenset[int]] = {}
@@ -214,7 +217,7 @@ class FreeCapacity:
         return None
 
     def _find_best_node(self, candidate: PlacementCandidate, cohort: NodeCohort) -> tuple[int, int, int] | None:
-        """Return the heap entry of the best node with capacity in a cohort, or None."""
+        """Return the heap entry of the cheapest worker in a group that has capacity for a task, or None if none has."""
         free, nodes, need = self.free, self._nodes, candidate.need
         if len(cohort.members) == 1:
             n = cohort.members[0]
@@ -248,7 +251,7 @@ def get_locality_wait_s(extra_cost_ms: int, waited_s: float, max_wait_s: float) 
 DEFAULT_SPREAD = 0.25
 """The assumed mean deviation of run times, as a fraction of the mean, until it is measured."""
 _RESERVATION_MOVE_RATIO = 0.9
-"""A reservation moves to another worker only if that reduces the wait to less than this fraction."""
+"""A reservation moves to another worker only if the wait there is less than this fraction of the current wait."""
 
 ExpectedRelease = tuple[float, ResourceVector]
 """The maximum seconds until an attempt finishes (infinity if unknown), and the resources that it then releases."""
@@ -269,7 +272,10 @@ class Vacancy(NamedTuple):
 
     @property
     def backfill(self) -> BackfillWindow:
-        """The conditions for backfilling. If the time is unknown, no task can be sure to finish before it."""
+        """The time and spare capacity that other tasks may use on the worker without delaying the waiting task.
+
+        If the time is unknown, it is zero, because no task can be sure to finish before it.
+        """
         return BackfillWindow(self.in_s if self.in_s < math.inf else 0.0, self.spare)
 
 
@@ -286,7 +292,10 @@ def compute_vacancy(need: ResourceVector, free: ResourceVector, releases: Iterab
 
 
 def choose_reserved_worker(vacancies: Mapping[str, Vacancy], reserved: str | None = None) -> str:
-    """Return the worker that will have capacity first. Keep the `reserved` worker unless another is clearly sooner."""
+    """Return the worker to reserve for a large task, which is the one that will have capacity for it first.
+
+    The currently `reserved` worker is kept unless another will have capacity clearly sooner.
+    """
     first = min(vacancies, key=lambda worker: (*vacancies[worker][:2], worker))
     if reserved is None or reserved not in vacancies:
         return first

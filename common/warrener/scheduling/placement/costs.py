@@ -37,7 +37,7 @@ class WorkerPredicate(Protocol):
 
 
 class AffinityCost(NamedTuple):
-    """Costs that depend on where other tasks run, by the value of one worker attribute.
+    """A task's extra placement cost for each value of one worker attribute, given where related tasks run.
 
     `others_ms` applies to the values that are not in `costs_ms`. A cost of None excludes those workers.
     """
@@ -84,7 +84,10 @@ class PlacementCandidate(NamedTuple):
 
 
 class BackfillWindow(NamedTuple):
-    """The conditions for using a reserved worker: a task must finish within `within_s` seconds or fit in `spare`."""
+    """The conditions under which other tasks may use a worker that is reserved for a large task.
+
+    A task must either finish within `within_s` seconds or fit in the `spare` resources.
+    """
 
     within_s: float
     spare: ResourceVector
@@ -140,7 +143,11 @@ def itemize_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> dict[
 
 
 def get_preference_cost_ms(weight: int, matches: bool) -> int:  # noqa: FBT001 - the result of the predicate
-    """Return the cost of a preference: its weight if a positive one is unmet or a negative one is met, else 0."""
+    """Return the placement penalty in milliseconds for a worker that goes against a task's preference, otherwise 0.
+
+    A worker goes against a preference with a positive weight by not matching it, and one with a negative weight by
+    matching it.
+    """
     return 0 if matches == (weight > 0) else abs(weight) * 1000
 
 
@@ -155,11 +162,17 @@ def get_speed_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> int
 
 
 def get_sharing_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> int:
-    """Return the penalty for using a shared worker although the task has dedicated ones, since others need it more."""
+    """Return the placement penalty for using a general-purpose worker for a task that has dedicated workers.
+
+    The penalty leaves the general-purpose workers to tasks that have no others.
+    """
     return _SHARED_WORKER_COST_MS if candidate.dedication_keys and not node.dedicated else 0
 
 
 def get_host_cost_ms(load: float, failure_count: int = 0, last_failure_age_s: float = 0.0) -> int:
-    """Return a host's cost for any task. `load` is the load per core, which is rounded down to a multiple of 0.25."""
+    """Return the placement penalty that a host's load and recent failures add to every task.
+
+    `load` is the load per core, which is rounded down to a multiple of 0.25.
+    """
     recent = failure_count * math.pow(0.5, max(0.0, last_failure_age_s) / _FAILURE_HALF_LIFE_S)
     return int(min(load, 8.0) * 4) * _LOAD_COST_MS // 4 + round(recent * FAILURE_COST_MS)

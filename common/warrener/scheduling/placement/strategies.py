@@ -87,7 +87,7 @@ def get_placement_strategy(name: str) -> PlacementStrategy:
 
 
 def place_greedily(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) -> Placement:
-    """Place the groups in order, each on its cheapest nodes."""
+    """Assign each group of identical tasks, in order, to the cheapest workers that still have capacity."""
     return build_placement(
         groups,
         list(fill_greedily(groups, FreeCapacity(cost_table), enumerate(group.tasks for group in groups))),

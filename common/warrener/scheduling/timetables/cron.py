@@ -151,7 +151,7 @@ class CronExpression:
 
     @property
     def is_ambiguous(self) -> bool:
-        """Whether both day fields are restricted, so that the two interpretations differ."""
+        """Whether both the day of the month and the weekday are restricted, so that "either" and "both" differ."""
         return self.either != self.both
 
 

@@ -181,7 +181,7 @@ NEVER_DUE = (OccurrenceReason.CALENDAR, OccurrenceReason.MISSING)
 
 @dataclass(frozen=True, slots=True)
 class Timetable:
-    """The instants of several recurrences, from `begins_at` (inclusive) to `ends_at` (exclusive).
+    """The times at which a schedule fires, from `begins_at` (inclusive) to `ends_at` (exclusive).
 
     For each skip reason, `excluded` holds the recurrences as they would be without the rule behind that reason. They
     are used to record the excluded times as skipped.
@@ -206,7 +206,10 @@ class Timetable:
             yield (moment := found)
 
     def get_next_entry(self, moment: datetime) -> tuple[datetime | None, OccurrenceReason | None]:
-        """Return the next instant that gets an occurrence row, and its skip reason if it is excluded."""
+        """Return the next scheduled time after `moment`, and the reason why it is skipped, or None if it is not.
+
+        Unlike `seek`, this includes the times that a calendar or a DST change excludes, so that they can be recorded.
+        """
         first, skip_reason = self.seek(moment), None
         for reason, recurrences in self.excluded.items():
             found = self._seek(recurrences, moment, SearchDirection.LATER)

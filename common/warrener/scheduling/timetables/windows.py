@@ -20,7 +20,7 @@ _BOUND_PATTERN = re.compile(r"(TODAY|HOUR|MINUTE|SECOND|LAST_RUN|LAST_SUCCESS)([
 
 
 class TimeWindow(NamedTuple):
-    """A window whose `first` and `last` are offsets, in `unit`, from a run's logical time."""
+    """A time window such as `TODAY-6..TODAY`. `first` and `last` are offsets, in `unit`, from a run's logical time."""
 
     unit: str
     first: int

@@ -35,9 +35,10 @@ MAX_BATCH_BYTES = 512 * 1024
 def send_dispatches(
     tick: Tick, dispatched: Sequence[tuple[TaskRow, float | None]], task_queue: TaskQueue, workers: int
 ) -> None:
-    """Send dispatch messages in scheduling order, followed by batches of the short single-slot function calls.
+    """Send the dispatch messages for these tasks: one message per task, except that short function calls are batched.
 
-    `dispatched` pairs each task with its expected run time in seconds, or None if that is unknown.
+    The single messages go first, in scheduling order. `dispatched` pairs each task with its expected run time in
+    seconds, or None if that is unknown.
     """
     batchable: dict[bool, list[TaskRow]] = {False: [], True: []}
     has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
@@ -68,7 +69,7 @@ def send_dispatches(
 
 
 def is_direct(tick: Tick, row: TaskRow) -> bool:
-    """Return whether a task is a direct call, which a worker may start without claiming it first."""
+    """Return whether a task is a *direct* function call, which workers start without asking the scheduler first."""
     if not _is_batchable_call(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
         return False
     # Only a refused claim can stop a call from starting after its start deadline.

@@ -18,7 +18,7 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
 _TURN_SETTLE_TIME = 2 * MIN_PUBLISH_INTERVAL + PUBLISH_INTERVAL
-"""The time that a scheduler waits before it uses its turn next to a strict reserve.
+"""How long a scheduler waits before it uses its turn at the unreserved slots of a task queue with a strict reserve.
 
 After this time, the other schedulers know whose turn it is, and their earlier dispatches are known to this one.
 """
@@ -96,10 +96,10 @@ class DispatchBudget:
         )
 
     def leaves_reserves_free(self, slots: int, *, is_boosted: bool) -> bool:
-        """Return whether a task that needs `slots` slots can start without using reserved slots.
+        """Return whether a task that needs `slots` slots can start without using slots reserved for other task classes.
 
         A task that is too large ever to satisfy this may start when no other unreserved slot is in use. If `is_boosted`
-        is set, the starvation guard chose the task, and a single-slot task may then take a reserved slot.
+        is set, the task is getting a turn so that its priority does not starve, and may take one reserved slot.
         """
         is_alone = self._may_start_exclusively and not self._in_flight + self.dispatched
         return self.dispatched + slots <= self.credit.free or (is_boosted and slots == 1) or is_alone
@@ -111,7 +111,7 @@ class DispatchBudget:
         )
 
     def spend(self, slots: int, task_class: str) -> None:
-        """Charge the budget for a task that is about to be dispatched."""
+        """Deduct the slots of a task that is about to be dispatched from the slots that may still be filled."""
         is_held = task_class in self.reserves and not self.reserves[task_class].lend
         self.dispatched += max(0, slots - self.get_reserved_free(task_class)) if is_held else slots
         if self.dispatched:
@@ -137,7 +137,7 @@ class DispatchBudget:
 
     @cached_property
     def _reserve_workers(self) -> list[WorkerRecord]:
-        """The workers that the classes with a reserve may use."""
+        """The workers that can run tasks of the task classes that have reserved slots."""
         dedications = {f"class={name}" for name in self.reserves}
         return [entry for entry in self._workers if not entry.dedicated or entry.dedicated & dedications]
 
@@ -172,7 +172,10 @@ def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites
 
 
 def compute_queue_demand(state: SchedulerState, task_queue: TaskQueue) -> tuple[int, float]:
-    """Return the slots wanted by the tasks that wait only for slots, and the sum of their fair-share weights."""
+    """Return how many slots a task queue's ready tasks could use, and the total fair-share weight of their owners.
+
+    Tasks that are blocked by anything other than a lack of slots are not counted.
+    """
     ready_queues = list(state.ready_queues.iter_waiting_for_slots(task_queue))
     weight = sum(
         get_share_weight(key, state.ready_queues.share_usage.weights)

@@ -38,12 +38,15 @@ _build_cached_candidate = lru_cache(maxsize=4096)(build_candidate)
 def build_base_candidate(
     state: SchedulerState, row: TaskRow, need: ResourceVector, location: SiteLocation | None
 ) -> PlacementCandidate:
-    """Return a candidate with the properties that all tasks in a ready queue share, plus this task's preferences."""
+    """Return the placement input for a task: its resources, location, requirements and preferences.
+
+    Its cached inputs, run time and affinities are not included.
+    """
     return _build_cached_candidate(row.policy, need, location, get_dedication_keys(state, row))
 
 
 def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
-    """Return the selectors for a task's class, owner and project to which at least one worker is dedicated."""
+    """Return the selectors, such as `owner=ada`, that match a task and to which at least one worker is dedicated."""
     if not state.fleet.dedications:
         return frozenset()
     return build_dedication_selectors(row.policy.task_class, row.owner, row.project) & state.fleet.dedications
@@ -79,7 +82,7 @@ def _list_suspect_hosts(state: SchedulerState) -> set[str]:
 
 
 def _find_affinity_anchor(tick: Tick, row: TaskRow, together: Affinity) -> AttributeValue | None:
-    """Return the attribute value (such as a host name) that `together` binds a task to, or None if it is unbound."""
+    """Return the host, or other worker attribute value, at which `together` places a task, or None if still open."""
     anchors, key = tick.state.runs.affinity_anchors.setdefault(row.run, {}), (together.tasks, together.by)
     if key in anchors:
         return anchors[key]
@@ -114,7 +117,10 @@ def _get_worker_attribute(tick: Tick, name: str | None, attribute: str) -> Attri
 
 
 def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[PlacementNode]:
-    """Return a node for each live worker with known attributes, less the capacity that any scheduler is using."""
+    """Return the placement input for each live worker, less the capacity that any scheduler is using.
+
+    Workers whose attributes are not known yet are left out.
+    """
     state, fleet, now = tick.state, tick.state.fleet, tick.now
     peer_usage = state.peers.get_used_slots(now)
     resources: list[Mapping[Any, Sequence[int]]] = [

@@ -26,7 +26,7 @@ _FAULT_RETRY_DELAY = timedelta(seconds=2)
 
 
 def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
-    """Return how many tasks an open circuit lets through to a task queue, or None if the circuit is closed."""
+    """Return how many tasks may be dispatched to test a target that is down (0 or 1), or None if it is not down."""
     events = tick.state.events
     circuit = events.circuits.get(get_circuit_name(task_queue) or "")
     if circuit is None or circuit.opened_at is None:
@@ -47,7 +47,7 @@ def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
 
 
 def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> None:
-    """Update the circuit from a progress report that says whether a running attempt can reach its target.
+    """Update a target's circuit breaker from a progress report that says whether the attempt can reach the target.
 
     An attempt that cannot reach its target keeps its slot, because its job may already have been submitted.
     """
@@ -62,7 +62,7 @@ def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> N
 
 
 def record_target_response(tick: Tick, row: TaskRow) -> None:
-    """Close a circuit if this attempt has reached the target since the circuit's last fault."""
+    """Close a target's circuit breaker if this attempt has reached the target since its last recorded failure."""
     events = tick.state.events
     circuit = events.circuits.get(get_circuit_name(row.task_queue) or "")
     was_probing = events.probing_attempts.pop(row.attempt_ref, None)

@@ -55,7 +55,10 @@ Other schedulers get no information about the workers that do not fit, and may d
 
 
 def publish_demand(tick: Tick) -> None:
-    """Publish the demand for each task queue if an update is due. An unnamed engine, as in tests, never publishes."""
+    """Broadcast how many slots this scheduler uses and needs in each task queue, if an update is due.
+
+    A scheduler without a name, as in tests, never publishes.
+    """
     peers = tick.state.peers
     since = peers.get_time_since_publish(tick.now)
     if not peers.name or since < (MIN_PUBLISH_INTERVAL if peers.others else SOLO_PUBLISH_INTERVAL):
@@ -93,7 +96,7 @@ def publish_demand(tick: Tick) -> None:
 
 
 def _truncate_table(by_worker: Iterable[tuple[str, T]], *, each_bytes: int) -> dict[str, T]:
-    """Return as many entries as fit in a per-worker table, if each takes `each_bytes` plus the length of its name."""
+    """Return the per-worker entries that fit in a demand message, if each takes `each_bytes` plus its name's length."""
     found: dict[str, T] = {}
     remaining_bytes = _MAX_WORKER_TABLE_BYTES
     for name, value in by_worker:
@@ -128,7 +131,7 @@ def _compute_demands(tick: Tick) -> dict[TaskQueue, QueueDemand]:
 
 
 def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand) -> QueueDemand:
-    """Add the fields that schedulers use to enforce a task queue's reserves jointly."""
+    """Add to a task queue's demand the fields that schedulers need to keep its reserved slots free together."""
     state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
     reserved = count_reserved_in_flight(
         state, task_queue, len({entry.location for entry in state.fleet.list_available(task_queue, tick.now)})
@@ -172,7 +175,7 @@ def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
 
 
 def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand, max_task_slots: int) -> QueueDemand:
-    """Add the fields that the autoscaler and multi-kind workers use to decide how many slots a task queue gets."""
+    """Add to a task queue's demand the backlog details that the autoscaler and workers use to decide on its slots."""
     state = tick.state
     load = state.attempts.queue_loads.get(task_queue)
     ready = list(islice(_iter_startable_tasks(tick, task_queue), _MAX_QUEUED))

@@ -92,7 +92,7 @@ def dispatch_ready_tasks(tick: Tick) -> None:
 
 
 class _QueueDispatcher:
-    """Runs the dispatch pass for one task queue."""
+    """Decides which ready tasks of one task queue are dispatched in this tick, and sends them."""
 
     def __init__(
         self,
@@ -103,7 +103,7 @@ class _QueueDispatcher:
         is_contended: bool,
         max_dispatches: int | None,
     ) -> None:
-        """Set up the pass. `max_dispatches` is the number of tasks that an open circuit lets through, if any."""
+        """Create a dispatcher. `max_dispatches` limits the number of tasks while the queue's target is down."""
         self._max_dispatches = max_dispatches
         self._tick, self._state, self._task_queue, self._workers = tick, tick.state, task_queue, workers
         self._ready_queues = tick.state.ready_queues.groups[task_queue]
@@ -145,7 +145,7 @@ class _QueueDispatcher:
         send_dispatches(self._tick, self._dispatched, self._task_queue, len(self._workers))
 
     def _serve_next_queue(self) -> bool:
-        """Try to dispatch from the ready queue that is next in order, and return whether the pass should continue."""
+        """Try to dispatch from the ready queue that is next in order, and return whether to go on dispatching."""
         budget, heads = self._budget, self._state.ready_queues.list_heads(self._ready_queues)
         owed = (
             [entry for entry in heads if budget.get_reserved_free(entry[1].key.task_class)] if budget.reserves else ()
@@ -175,10 +175,10 @@ class _QueueDispatcher:
         return should_continue
 
     def _serve_queue(self, ready_queue: ReadyQueue) -> bool:
-        """Dispatch from one ready queue, and return whether the pass should continue.
+        """Dispatch one or more tasks from a ready queue, and return whether to go on dispatching in this tick.
 
-        The only ready queue of a task queue continues as long as it has credit. The only ready queue of a fair-share
-        key continues for one quantum. Any other ready queue dispatches one task.
+        If it is the task queue's only ready queue, it fills all available slots. If it is the only ready queue of its
+        owner or project, it dispatches up to `FAIR_SHARE_QUANTUM_S` of work. Otherwise it dispatches one task.
         """
         is_alone = len(self._ready_queues.queues) == 1
         quantum_left_s = FAIR_SHARE_QUANTUM_S * (self._ready_queues.keys[ready_queue.share_key] == 1)
@@ -193,7 +193,7 @@ class _QueueDispatcher:
         return should_continue
 
     def _can_continue(self, ready_queue: ReadyQueue) -> bool:
-        """Return whether the pass has dispatched every task so far, and the ready queue has another task and credit."""
+        """Return whether no task was passed over so far, slots remain, and the ready queue has another task."""
         return not self._steps and self._budget.dispatched < self._budget.credit.total and len(ready_queue.window) > 0
 
     def _try_dispatch(  # noqa: PLR0911 - one for each check
@@ -249,10 +249,10 @@ class _QueueDispatcher:
         return True
 
     def _handle_empty_window(self, ready_queue: ReadyQueue) -> bool:
-        """Handle a ready queue with no task in memory, and return whether the pass should continue.
+        """Handle a ready queue that has no task left in memory, and return whether to go on dispatching in this tick.
 
-        If its next tasks are only in the database, the pass ends so that nothing overtakes them. The next tick loads
-        them.
+        If its next tasks are only in the database, dispatching stops so that nothing overtakes them. The next tick
+        loads them.
         """
         if ready_queue.skipped:
             self._state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key)
@@ -286,9 +286,9 @@ class _QueueDispatcher:
         )
 
     def _block_if_held(self, ready_queue: ReadyQueue, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
-        """Return whether a task is paused or lacks a limit or a rate token, and block its ready queue if so.
+        """Return whether a task must wait for a pause, a concurrency limit or a rate limit, and block its queue if so.
 
-        A task that is in the wrong ready queue, such as that of another fair-share key, is moved instead.
+        A task that is in the wrong ready queue, such as that of another owner, is moved instead.
         """
         state, pauses = self._state, self._state.fleet.restrictions.pauses
         if state.ready_queues.shared_by and state.ready_queues.get_share_key(scheduling_key) != ready_queue.share_key:
@@ -321,7 +321,7 @@ class _QueueDispatcher:
         return is_misplaced
 
     def _get_credit(self, row: TaskRow, seconds: float | None) -> int:
-        """Return the credit that applies to a task.
+        """Return how many slots may be filled in this tick, including any prefetch that is allowed for this task.
 
         A task with a start timeout is never prefetched, because it can expire in a ready queue but not in a broker
         queue.
@@ -334,7 +334,10 @@ class _QueueDispatcher:
     def _leaves_reserves_free(
         self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None, *, is_boosted: bool
     ) -> bool:
-        """Return whether a task leaves the reserved slots free. This is also true if no worker has capacity for it."""
+        """Return whether a task can start without using slots that are reserved for other task classes.
+
+        The result is also True for a multi-slot task that cannot start anyway, because no worker has capacity for it.
+        """
         budget = self._budget
         if budget.get_reserved_free(scheduling_key.task_class) or budget.leaves_reserves_free(
             row.slots, is_boosted=is_boosted
@@ -367,7 +370,7 @@ class _QueueDispatcher:
             self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
 
     def _try_backfill(self, window: BackfillWindow, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
-        """Return whether a task can start without delaying the large task, and deduct any spare slots it uses."""
+        """Return whether a task can start without delaying a waiting large task, and deduct spare slots it uses."""
         if (
             self._budget.get_reserved_free(scheduling_key.task_class)
             or get_backfill_duration_s(self._state.history, row) <= window.within_s
@@ -388,7 +391,7 @@ class _QueueDispatcher:
         reserved_worker: str | None,
         is_boosted: bool,
     ) -> None:
-        """Skip or block a task that could not be placed, and reserve a worker for it if it qualifies."""
+        """Skip or block a task for which no worker was found, and reserve a worker for it if it qualifies."""
         tick, candidate = self._tick, failure.candidate
         self._steps += 1 + (
             0 if ready_queue.skipped else candidate.evaluation_cost * len(self._workers) // _COST_PER_STEP

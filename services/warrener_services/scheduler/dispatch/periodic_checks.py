@@ -121,7 +121,10 @@ def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
 
 
 def _is_waiting_for_limits(state: SchedulerState, key: SchedulingKey) -> bool:
-    """Return whether a ready queue still needs its limits. A large task that is waiting for worker capacity does."""
+    """Return whether the tasks in a ready queue still count as waiting for their concurrency or rate limits.
+
+    They do not if something else blocks them, unless they are large tasks that are waiting for worker capacity.
+    """
     ready_queue = state.ready_queues.get(key)
     if ready_queue is None:
         return False

@@ -125,10 +125,10 @@ class TaskPlacer:
         return not (row.policy.prefer or (is_long and self._is_uneven) or self._get_cached_inputs(row))
 
     def record_shared_dispatch(self, row: TaskRow) -> None:
-        """Record a dispatch to the shared queue.
+        """Record that a task was dispatched to the broker queue that all workers share, instead of to one worker.
 
-        If the pass later assigns another task to a worker, this task is assigned too, because it affects which workers
-        have capacity.
+        If another task is later assigned to a worker in this tick, this task is assigned too, because it affects which
+        workers have capacity.
         """
         if not self._is_call_queue:
             self._shared.append(row)
@@ -197,7 +197,7 @@ class TaskPlacer:
             self._capacity, self._places_all = None, True  # Tasks that are already placed keep their workers.
 
     def improve(self) -> None:
-        """Reassign this pass's tasks if that lowers the total cost or frees capacity for blocked tasks."""
+        """Reassign this tick's tasks to other workers if that is cheaper or makes room for blocked tasks."""
         if self._capacity is None or not self._chosen:
             return
         cost_table = self._capacity.cost_table
@@ -231,7 +231,7 @@ class TaskPlacer:
             self._state.schedule_poll(self._tick.now if self._blocked else None)
 
     def _get_capacity(self, reserved_worker: str | None) -> FreeCapacity:
-        """Return the workers' free capacity, in which `reserved_worker` is available without backfill restrictions."""
+        """Return the workers' free capacity. Reserved workers take only backfill tasks, except `reserved_worker`."""
         if self._capacity is None or reserved_worker is not None:
             found = build_placement_nodes(self._tick, self._workers)
             windows = reservations.get_backfill_windows(self._tick, self._task_queue)
@@ -257,9 +257,9 @@ class TaskPlacer:
     def _build_candidate(
         self, row: TaskRow, base: PlacementCandidate, seconds: float | None, *, is_owed: bool
     ) -> PlacementCandidate:
-        """Add the task-specific properties to a base candidate.
+        """Return a task's full placement input: `base` plus its cached inputs, run times and affinity costs.
 
-        Run times are included only if they affect placement, because equal candidates share their cost calculations.
+        Run times are included only if they affect placement, because equal inputs share their cost calculations.
         """
         state, found = self._state, tuple(iter_affinity_costs(self._tick, row))
         if self._by_site and not is_owed:
@@ -281,7 +281,10 @@ class TaskPlacer:
         return tuple((key, self._cached[key]) for key in keys if key in self._cached)
 
     def _should_wait_for_locality(self, row: TaskRow, extra_cost_ms: int) -> bool:
-        """Return whether a task should wait for a cheaper worker. It waits for at most half of its start timeout."""
+        """Return whether a task should wait for a busy worker that suits it better, such as one with its inputs cached.
+
+        It waits for at most half of its start timeout.
+        """
         now, max_wait_s = self._tick.now, self._state.scheduling.policy.locality_wait.total_seconds()
         if (grace_s := row.policy.start_timeout_s) is not None:
             max_wait_s = min(max_wait_s, grace_s / 2)
@@ -290,7 +293,7 @@ class TaskPlacer:
         return remaining_s > 0
 
     def _is_starved(self, row: TaskRow, candidate: PlacementCandidate, capacity: FreeCapacity) -> bool:
-        """Return whether another scheduler holds more than its fair part of the workers that can run a task."""
+        """Return whether a task has waited a while, and another scheduler uses more slots than we do on its workers."""
         state, now = self._state, self._tick.now
         if not state.peers.others or now - (row.ready_at or now) < _STARVATION_TIME:
             return False

@@ -31,7 +31,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def _build_reservation_key(row: TaskRow, candidate: PlacementCandidate) -> tuple[int, Hashable]:
-    """Return a task's priority and its requirement class. A task queue has one reservation per such pair."""
+    """Return a task's priority and placement requirements. A task queue reserves at most one worker per such pair."""
     return row.priority, (
         candidate.location,
         tuple(requirement.text for requirement in candidate.requires),
@@ -41,10 +41,10 @@ def _build_reservation_key(row: TaskRow, candidate: PlacementCandidate) -> tuple
 
 
 def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers: int) -> bool:
-    """Return whether a task may get a reservation.
+    """Return whether a worker may be reserved for a task that is waiting for capacity.
 
-    It may not if tasks of equal or higher priority already have a reservation in its requirement class, or have
-    reserved half of the workers.
+    It may not if tasks of equal or higher priority have reserved half of the workers, or if one of them with the same
+    requirements has a reservation.
     """
     ahead = [
         requirement_key
@@ -55,7 +55,7 @@ def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers
 
 
 def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, BackfillWindow]:
-    """Return the backfill conditions of every worker that this or another scheduler has reserved."""
+    """Return, for each worker that any scheduler has reserved, the time and resources other tasks may still use."""
     found = {
         worker: BackfillWindow(
             max(0.0, (reservation.within_s or 0.0) - DEMAND_TTL.total_seconds()), ResourceVector(*reservation.spare)

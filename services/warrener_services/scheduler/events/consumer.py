@@ -39,7 +39,10 @@ def get_batch_offsets(row: PendingBatchRow | None) -> list[int]:
 
 
 class PendingBatches:
-    """A consumer's pending batches during one pass. Due batches are loaded up front, and others on demand by key."""
+    """The batches of events that one trigger or event source has collected but not yet acted on.
+
+    The batches that are due are loaded up front, and the others on demand by key.
+    """
 
     def __init__(self, journal: EventJournal, consumer: str) -> None:
         self._rows, self._consumer = journal.rows.pending_batches, consumer
@@ -73,7 +76,7 @@ class PendingBatches:
             heappush(self._due, (due_at, key))
 
     def seal(self, offsets: Sequence[int], at: datetime) -> None:
-        """Store entries as a closed batch, which is delivered next and accepts no more entries."""
+        """Store events as a complete batch, which is due immediately and accepts no more events."""
         self.hold(f"sealed:{offsets[0]:020}", offsets, at, MIN_DATETIME)
 
     def remove(self, key: str) -> None:
@@ -99,17 +102,20 @@ class PendingBatches:
 ENTRY_BATCH_SIZE = 500
 _LATEST_KEY = "latest"
 _MAX_FALLBACKS = 100
-"""The maximum number of superseded announcements that are kept in case the newer ones are retracted."""
+"""The maximum number of replaced data set announcements that are kept in case the newer ones are retracted."""
 _MAX_BATCH_BYTES = 256 * 1024
 _COST_PER_BYTE = 400
-"""Converts expression cost to batch size. A batch is parsed again in one pass, so a costly entry counts as large."""
+"""The expression cost that counts as one byte of a batch's size.
+
+All events of a batch are parsed again in one transaction, so an event that is costly to evaluate counts as large.
+"""
 _MAX_DETAIL_LENGTH = 500
 _ENTRY_COST, _CHARACTER_COST = 50_000, 50
 _SHORT_RETRY_DELAY = timedelta(seconds=0.1)
 
 
 class EventConsumer:
-    """Runs one pass for one consumer."""
+    """Processes the new journal entries of one workflow trigger or event source, within one transaction."""
 
     def __init__(self, journal: EventJournal, row: ConsumerRow, run_factory: RunFactoryState) -> None:
         self._journal, self._row, self._rule, self._offset = journal, row, json.loads(row.rule), row.offset
@@ -161,7 +167,10 @@ class EventConsumer:
             )
 
     def _drain(self, entries: deque[JournalEntryRow], *, is_last_page: bool) -> bool:
-        """Process entries and due batches in chronological order. Return whether nothing is left to do."""
+        """Process new journal entries and due event batches in chronological order.
+
+        Return whether nothing is left to do.
+        """
         journal, batches = self._journal, self._pending_batches
         timestamp = MIN_DATETIME
         while True:
@@ -182,7 +191,10 @@ class EventConsumer:
                 return False
 
     def _read_next_entries(self) -> tuple[Sequence[JournalEntryRow], bool]:
-        """Return the entries to replay, or else those after the consumer's offset, and whether no more remain."""
+        """Return the next journal entries for this consumer to process, and whether they are the last ones.
+
+        Entries that are marked for replay come before those after the consumer's offset.
+        """
         rows = self._journal.rows
         name = self._row.name
         limit = 1 if self._row.is_stalled else ENTRY_BATCH_SIZE
@@ -211,9 +223,10 @@ class EventConsumer:
         return entries[:parsed_count], not page_ends and parsed_count == len(entries)
 
     def _parse_entries(self, entries: Iterable[JournalEntryRow], *, may_stop: bool = False) -> int:
-        """Parse entries and return how many were parsed.
+        """Parse journal entries according to the consumer's rule, cache the results, and return how many were parsed.
 
-        With `may_stop`, parsing has its own budget, so that the pass can still process the entries that were parsed.
+        With `may_stop`, parsing stops when it has used up a budget of its own, which leaves time to process those
+        entries.
         """
         journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedEntry | None]()
         for entry in entries:
@@ -235,9 +248,10 @@ class EventConsumer:
         return len(found)
 
     def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedEntry]:
-        """Return the held entries that are still valid.
+        """Return the parsed journal entries at these offsets, except those that the consumer should no longer act on.
 
-        An outcome is recorded for each entry that has become invalid because its version or the rule has changed.
+        An outcome is recorded for each entry that is left out, for example because its data set version was retracted
+        or the consumer's rule has changed.
         """
         entries = self._journal.rows.entries.get(item for item in offsets if item not in self._parsed)
         self._parse_entries(entries.values())
@@ -271,7 +285,10 @@ class EventConsumer:
                 )
 
     def _add_to_quorum(self, parsed: ParsedEntry) -> None:
-        """Hold an announcement until enough of the trigger's data sets have been announced for its key."""
+        """Collect a data set announcement for a trigger that needs several data sets for the same key.
+
+        Once enough of them have been announced, the announcements are passed on together to `_add_to_batch`.
+        """
         rule, key, at = self._rule, f"quorum:{parsed.key}", parsed.entry.at
         row = self._pending_batches.get(key)
         members = self._load_valid_entries(get_batch_offsets(row))
@@ -289,7 +306,10 @@ class EventConsumer:
             )
 
     def _add_to_batch(self, group: Sequence[ParsedEntry], at: datetime) -> None:
-        """Queue a group of entries for delivery, or hold it to be batched with or replaced by later entries."""
+        """Add events to the consumer's pending batch, which is due now unless its rule batches or debounces events.
+
+        With `debounce` or `consume: latest`, the events replace the older ones in the batch.
+        """
         batches, batch, debounce = self._pending_batches, self._rule.get("batch"), self._rule.get("debounce")
         if not (batch or debounce or self._rule.get("consume") == _LATEST_KEY):
             batches.seal(_list_offsets(group), at)
@@ -318,7 +338,14 @@ class EventConsumer:
             batches.hold(key, offsets, first_at, first_at + batch["wait"] * SECOND, size)
 
     def _flush_batch(self, row: PendingBatchRow) -> bool:
-        """Release a pending batch. Return False if the consumer is blocked."""
+        """Run the consumer's action, such as starting a run, on a batch of events that is due, and delete the batch.
+
+        If the batch was collecting announcements of several data sets, they are instead passed on to `_add_to_batch`,
+        or dropped if too few have arrived.
+
+        Returns:
+            False if the batch must wait, because a throttle, a quota or an earlier run blocks the consumer.
+        """
         if not row.is_quorum and self._is_blocked():
             return False
         self._pending_batches.remove(row.key)
@@ -340,7 +367,10 @@ class EventConsumer:
         return True
 
     def _fall_back(self, row: PendingBatchRow) -> list[ParsedEntry]:
-        """Return the newest superseded announcements that are still usable, to replace retracted or blocked ones."""
+        """Return the newest usable data set announcements among those that a batch's announcements had replaced.
+
+        They are used if the batch's own announcements were retracted or failed a quality check.
+        """
         for offsets in reversed(json.loads(row.superseded)):
             self._revived += sum(offset not in self._deliveries for offset in offsets)
             usable = self._load_valid_entries(offsets)
@@ -350,7 +380,10 @@ class EventConsumer:
         return []
 
     def _filter_complete(self, group: list[ParsedEntry]) -> list[ParsedEntry]:
-        """Return the entries whose keys still have enough data sets. After a retraction, the others are held again."""
+        """Return the announcements whose key still has enough data sets for the trigger to fire.
+
+        A retraction can leave a key with too few. Its announcements then go back to waiting for the missing data sets.
+        """
         if len(self._rule.get("datasets", ())) <= 1:
             return group
         by_key = defaultdict(list)
@@ -387,13 +420,13 @@ class EventConsumer:
                 self._rate_windows[name].popleft()
 
     def _get_storage_key(self, key: str | None) -> str | None:
-        """Prefix a key with the consumer's name, so that it is globally unique and a single index can find it."""
+        """Prefix a deduplication key with the consumer's name, so that it is unique and one index can find it."""
         return key and f"{self._row.name} {key}"
 
     def _supersede_older(self, group: Sequence[ParsedEntry], held: Sequence[ParsedEntry]) -> bool:
-        """Mark the older of the two groups as superseded, and return whether `group` is the newer one.
+        """Mark the older of two groups of events as superseded, and return whether `group` is newer than `held`.
 
-        Replayed entries may be older than the held ones.
+        `held` is the group that is already in a pending batch. It can be the newer one if `group` is being replayed.
         """
         new_offset, held_offset = max(_list_offsets(group)), max(_list_offsets(held), default=0)
         self._record_outcome(

@@ -145,7 +145,7 @@ class BlockReason(NamedTuple):
 
 @dataclass(slots=True)
 class RunFactoryState:
-    """The state for creating runs, which is kept between passes."""
+    """What triggers and event sources need to create runs: shard count, randomness, quotas and scheduling policy."""
 
     shards: int
     rng: Random
@@ -154,7 +154,10 @@ class RunFactoryState:
 
 
 class ConsumerActions:
-    """Collects the effects of one consumer in one pass. They are committed together with the consumer's offset."""
+    """Performs the action of one trigger or event source, such as starting a run, for the events that it receives.
+
+    The effects are collected, and committed together with the consumer's journal offset.
+    """
 
     def __init__(
         self, journal: EventJournal, consumer: ConsumerRow, rule: Mapping[str, Json], run_factory: RunFactoryState
@@ -166,7 +169,7 @@ class ConsumerActions:
         self._announced: list[Announcement] = []
 
     def get_block_reason(self) -> BlockReason | None:
-        """Return the reason why the next run has to wait, or None.
+        """Return why this consumer may not start another run yet, such as a full quota, or None if it may.
 
         This keeps a flood of events in the journal, instead of turning it into runs that delay other users' runs.
         """
@@ -231,12 +234,12 @@ class ConsumerActions:
             announce(journal, self._consumer.project, self._announced)
 
     def _announce(self, announcement: Announcement) -> None:
-        """Queue an announcement, and charge the cost of copying it to each subscription."""
+        """Queue a data set announcement, and count the cost of copying it to each subscription."""
         self._announced.append(announcement)
         self._journal.cost += _COPY_CHARACTER_COST * len(dump_json(announcement)) * self._subscription_count
 
     def _handle_notifications(self, system: str, events: Sequence[Json]) -> None:
-        """End the external jobs and announce the data that an adapter finds in the events."""
+        """Record the finished jobs and new data that an external system's adapter finds in these events."""
         journal, jobs_topic = self._journal, format_topic("jobs", self._consumer.project, system)
         with wrap_plugin_errors(f"the notifications of {system}"), journal.open_budget() as eval_budget:
             adapter = get_adapter(system)

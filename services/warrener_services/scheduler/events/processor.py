@@ -57,7 +57,7 @@ _TASK_ITEM_TYPES = (InboxItemType.STOP, InboxItemType.TASK_ENDED, InboxItemType.
 
 
 class InboxHandler:
-    """Handles the inbox items of one pass."""
+    """Handles a batch of the requests that scheduler ticks have left in the event processor's inbox table."""
 
     def __init__(self, journal: EventJournal, items: Sequence[InboxItemRow]) -> None:
         self._journal, self._items = journal, items
@@ -126,7 +126,10 @@ class InboxHandler:
             announce(self._journal, *self._announcements.popitem())
 
     def _start_wait(self, item: InboxItemRow) -> None:
-        """Start a wait. If a rerun repeats an identical wait, the members of its windows are kept."""
+        """Register a task's new wait for conditions, as requested by an inbox item.
+
+        If a rerun repeats an identical wait for other runs, it keeps waiting for the same runs as before.
+        """
         fields = json.loads(item.body)
         fields |= {
             "at": datetime.fromisoformat(fields["at"]) if "at" in fields else item.at,
@@ -181,7 +184,11 @@ _MAINTENANCE_STEPS = {
 
 
 class EventProcessor:
-    """Runs passes over the event journal. Several processors may run concurrently, but one is sufficient."""
+    """Processes the event journal: inbox items, waiting tasks, triggers, event sources and expiry.
+
+    Each transaction, called a *pass*, does a bounded amount of work. Several processors may run concurrently, but one
+    is sufficient.
+    """
 
     def __init__(
         self, store: Store, now: Callable[[], datetime], shards: int, rng: Random,
@@ -205,7 +212,7 @@ class EventProcessor:
         self._last_consumer: str | None = None
 
     async def step(self) -> datetime | None:
-        """Run one pass for each table that has due work, and return when the next step is due.
+        """Run one transaction for each kind of work that is due, and return when more work will be due.
 
         Raises:
             UnavailableError: If the database is unavailable.
@@ -279,7 +286,10 @@ class EventProcessor:
                 _MAINTENANCE_STEPS[table](journal, limit)
 
     def _run_consumer(self, journal: EventJournal) -> None:
-        """Run a pass for one consumer. The consumers of quiet owners can overtake those of busy owners."""
+        """Process the events of the next trigger or event source that is due.
+
+        Consumers whose owners have recently used little CPU time may go ahead of the others.
+        """
         now, consumers = journal.now, journal.rows.consumers
         usage = self._consumer_usage = {owner: item for owner, item in self._consumer_usage.items() if now < item[1]}
         busy = [owner for owner, (used_s, _) in usage.items() if used_s >= TIME_SLICE_S]
@@ -302,7 +312,7 @@ class EventProcessor:
             self._pause_if_long(row.owner, now, used_s)
 
     def _check_due_waits(self, journal: EventJournal, limit: int) -> None:
-        """Check the waits that are due. Those of owners and runs that recently used up a pass come last."""
+        """Check the conditions of the due waits. Owners and runs that recently used much CPU time come last."""
         busy = self._busy_waits = {key: until for key, until in self._busy_waits.items() if journal.now < until}
         may_reorder = limit > 1  # With a limit of 1, `_isolate_failure` needs the first row.
         paused = self._list_paused_owners(journal.now) if may_reorder else []
@@ -327,12 +337,15 @@ class EventProcessor:
         return [*self._paused_owners]
 
     def _pause_if_long(self, owner: str, started_at: datetime, used_s: float) -> None:
-        """Pause an owner after a long pass, so that other runs, which need several passes, wait for at most one."""
+        """Suspend an owner's event processing for a while if it has just taken very long.
+
+        Other owners' runs need several transactions, and then wait for at most one long one.
+        """
         if used_s >= LONG_S:
             self._paused_owners[owner] = started_at + timedelta(seconds=2 * used_s)
 
     async def _isolate_failure(self, table: str, error: Exception) -> None:
-        """Shrink the batch after a pass has raised an exception, and quarantine the row once only one is left."""
+        """Find the row that made a transaction fail: shrink the batch size, and at size 1 quarantine that row."""
         if self._batch_sizes[table] > 1:
             self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1
             return
@@ -345,7 +358,7 @@ class EventProcessor:
 
 
 def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
-    """Quarantine the first row of a table, or the consumer of the last pass, and alert the administrators."""
+    """Set aside the inbox item, wait or consumer that the event processor failed on, and alert the administrators."""
     rows, message, name, excerpt = journal.rows, f"the event processor could not process it: {error_text}", table, ""
     for item in rows.list_inbox_items(1)[0] if table == "inbox_items" else ():
         rows.inbox_items.delete([item.id])

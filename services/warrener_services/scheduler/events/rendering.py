@@ -75,7 +75,7 @@ def render_conditions(
 
 
 def _render_condition(condition: Json, context: TemplateContext, run: RunRow, budget: RenderBudget) -> dict[str, Json]:
-    """Return the fields of a condition that are not simply copied from the workflow."""
+    """Return the fields of an `awaits` condition that are computed for this run, such as paths and intervals."""
     if "workflow" in condition:
         workflow = run.workflow if condition["workflow"] == SELF_WORKFLOW else condition["workflow"]
         window = parse_window(condition["runs"])
@@ -163,7 +163,11 @@ def _list_partition_contexts(
 def render_announcement(
     output_spec: Json, context: TemplateContext, budget: RenderBudget, location: str
 ) -> dict[str, Json]:
-    """Render the fields of an announcement. Raise `TaskFailedError` if a template fails."""
+    """Render the templates and quality checks that describe a produced data set version.
+
+    Raises:
+        TaskFailedError: If a template fails.
+    """
     found: dict[str, Json] = {"checks": {}}
     for field in ("dataset", "digest", "uri"):
         with wrap_template_errors(f"{location}.{field}"):

@@ -1,4 +1,4 @@
-"""Tracks the waits that one pass changes, and updates their interests and the priorities that runs inherit."""
+"""Saves changes to waits, and updates the topics they subscribe to and the priorities that awaited runs inherit."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class WaitChangeSet:
         self.current = dict(self._stored)
 
     def close(self, wait: WaitRow) -> None:
-        """Close a wait. Its row is kept as long as its run."""
+        """Mark a task's wait as ended, and resolve any alert about it. The wait's row is kept as long as its run."""
         self.current[wait.name] = wait._replace(is_open=False, due_at=None, interests="[]", is_stuck=False)
         if wait.is_stuck:
             self._journal.add_alert(
@@ -58,9 +58,10 @@ def _collect_interests(waits: Iterable[WaitRow]) -> set[WaitInterestRow]:
 
 
 def _propagate_priority(journal: EventJournal, inheritors: Collection[str]) -> set[str]:
-    """Update the inherited priorities of `inheritors`, and notify the schedulers of their runs.
+    """Recompute the priority that these runs and tasks inherit from the tasks waiting for them, and notify schedulers.
 
-    Return the runs and tasks that inherit from the changed runs in turn.
+    Returns:
+        The runs and tasks that the changed runs are waiting for in turn, whose priority must be recomputed next.
     """
     rows = journal.rows
     old = rows.inherited_urgencies.get(inheritors)

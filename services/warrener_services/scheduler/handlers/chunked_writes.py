@@ -47,7 +47,10 @@ CHUNK_TASKS = 2_000
 
 @dataclass(frozen=True, slots=True)
 class ReopenPlanningJob:
-    """A background job that plans the reopening of a large run. `epoch` is the epoch of the run's shard."""
+    """A background job that computes the changes for a retry or rerun of a large finished run.
+
+    `epoch` is the epoch of the run's shard.
+    """
 
     command: RunCommand
     shard: int
@@ -75,7 +78,7 @@ class ReopenPlanningJob:
 
 
 def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[ReopenChunk]:
-    """Split the changes to a run into chunks.
+    """Split the database changes that reopen a large run into chunks, each small enough for one tick to write.
 
     Finished tasks and maps go in the last chunk. The plan is derived from them, so a scheduler that has to plan again
     after some chunks were written gets the same result.

@@ -31,7 +31,7 @@ RECLAIM_WINDOW = timedelta(milliseconds=500)
 
 
 def handle_claims(tick: Tick, message: ClaimBatch, *, has_heartbeat: bool = False) -> None:
-    """Grant each attempt to the first worker that claims it, and refuse all later claims.
+    """Answer a worker's requests to run attempts. The first worker to claim an attempt gets it, and others are refused.
 
     Claims from an unknown worker wait for its heartbeat. `has_heartbeat` is set when that heartbeat has arrived.
     """
@@ -161,7 +161,7 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
 
 
 def can_be_claimed(tick: Tick, row: TaskRow) -> bool:
-    """Return whether a claim from the assigned worker would be granted. If not, the task must be requeued."""
+    """Return whether the worker that a task was dispatched to may still run it. If not, the task must be requeued."""
     worker = tick.state.fleet.get(row.worker or "")
     if worker is None:
         return True

@@ -98,7 +98,11 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
 
 
 def _restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Restart a finished run immediately if it passes admission, and queue the restart otherwise."""
+    """Execute a command that restarts a finished run, or queue it if a quota or run limit is full.
+
+    Returns:
+        Whether the command is complete.
+    """
     admission.queue_restart(tick, run)
     if run.previous_state is None:
         return _start_command(tick, run, command)
@@ -119,7 +123,10 @@ def _restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _continue_restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Handle a command for a run that is queued to restart. Such commands execute in order after admission."""
+    """Handle a command for a run that is queued to restart, and return whether the command is complete.
+
+    Such commands wait until the run is admitted, and then execute in order.
+    """
     if run.blocked is not False:
         if (priority := json.loads(command.detail or "{}").get("priority")) is not None:
             run.queue_priority = priority
@@ -133,7 +140,10 @@ def _continue_restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Execute a command on a run whose restart was admitted. A pause requested while it was queued stays in effect."""
+    """Execute a command on a run that has left the queue to restart, and return whether the command is complete.
+
+    A pause that was requested while the run was queued stays in effect.
+    """
     was_paused = run.paused_at is not None
     tick.runs.unqueue(run)
     done = _start_command(tick, run, command)
@@ -152,7 +162,10 @@ def _defer_command(tick: Tick, command: RunCommand) -> bool:
 
 
 def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
-    """Return why a restart would be refused, so that the user gets the error now instead of after queueing."""
+    """Try a restart command without committing it, and return why it would be refused, or None.
+
+    The user then gets the error now, instead of after the run has waited in the queue.
+    """
     if run.tasks > LARGE_RUN_TASKS or any(other.id == run.id for other in tick.runs.ended):
         return None  # A dry run would take too long, or the run's final state is not committed yet.
     scratch = Tick(SchedulerState(epochs=tick.state.epochs), tick.config, tick.tx, tick.now)
@@ -375,7 +388,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) -> set[int]:
-    """Return the tasks to rerun when downstream tasks are skipped, including the required cleanup and `finally` tasks.
+    """Return the tasks to rerun without their downstream tasks, adding the cleanup and `finally` tasks needed.
 
     Raises:
         InvalidStateError: If a downstream task is still active.
@@ -539,7 +552,7 @@ def _reject_earlier_restarts(tick: Tick, run: RunRow, cancel: RunCommand) -> Non
 
 
 def _withdraw_reopening(tick: Tick, run: RunRow, cancel: RunCommand) -> bool:
-    """Abandon the reopening of a finished run, and return whether that is complete.
+    """Cancel the half-written restart of a large finished run, and return whether that is complete.
 
     Tasks that were already reopened are cancelled. The run keeps its final state and task counts.
     """

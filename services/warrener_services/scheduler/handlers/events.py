@@ -35,7 +35,7 @@ _WAKEUP_BATCH_SIZE = 200
 
 
 def handle_wakeups(tick: Tick) -> None:
-    """Resume the tasks whose waits have ended, if the database may hold wakeups."""
+    """Resume the tasks whose waits the event processor has ended, by reading the wakeup rows that it has written."""
     state = tick.state
     if not state.events.has_wakeups or not state.epochs:
         return
@@ -105,7 +105,10 @@ def _resume_after_wait(tick: Tick, row: TaskRow, **wait_fields: Any) -> None:
 
 
 def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
-    """Release the cache key of a leader that cannot start. The task then queries the cache again as a follower."""
+    """Let another task compute a cached result, if the task that was chosen to compute it cannot start.
+
+    The replaced task looks up its cache key again, and waits for the other task's result.
+    """
     if not _is_held_back(tick, row) or tick.fail_if_corrupt(row) or row.wait_state.leader_ticket != ticket:
         return
     tick.update_wait_state(row, leader_ticket=None, released_ticket=ticket, handovers=row.wait_state.handovers + 1)
@@ -117,7 +120,7 @@ def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
 
 
 def _is_held_back(tick: Tick, row: TaskRow) -> bool:
-    """Return whether a task is held back by anything other than busy workers."""
+    """Return whether something other than busy workers, such as a pause or a limit, keeps a task from starting."""
     if row.state is not TaskState.READY:
         return row.state is TaskState.WAITING and not row.unmet_needs and (row.due_at is None or row.due_at > tick.now)
     ready_queue = tick.state.ready_queues.get(row.scheduling_key)
@@ -151,7 +154,7 @@ _NON_URGENT_ITEM_TYPES = (InboxItemType.RUNS, InboxItemType.EVENTS)
 
 
 def notify_event_processor(tick: Tick) -> bool:
-    """Write a tick's final inbox items, and return whether the event processor should be woken."""
+    """Tell the event processor through its inbox what this tick has changed, and return whether to wake it now."""
     tick.cpu.next_phase()
     for row in tick.tasks.new.values():
         if row.templated:
@@ -183,7 +186,7 @@ def notify_event_processor(tick: Tick) -> bool:
 
 
 def _iter_stopped_leader_keys(tick: Tick) -> Iterator[str]:
-    """Yield the cache keys whose leaders were held back or lost their attempt, so that followers can take over."""
+    """Yield the cache keys whose computing task is waiting again or lost its attempt, so that another can take over."""
     for change in tick.tasks.changed.values():
         row, state = change.row, change.row.wait_state
         if state.leader_ticket is None or state.cache_key is None:

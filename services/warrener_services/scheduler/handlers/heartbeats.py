@@ -92,7 +92,7 @@ def _handle_duplicate_name(
 
 
 def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -> None:
-    """Tell a worker to stop an attempt that it no longer holds, if its token proves that it was once granted."""
+    """Tell a worker to stop an attempt that is no longer assigned to it, if its token proves that it once was."""
     keys = tick.config.keys
     if was_granted(
         (keys.claims, *keys.previous_claim_keys), held, heartbeat.worker, held.instance_id or heartbeat.instance_id
@@ -137,7 +137,10 @@ def request_worker_attributes(tick: Tick) -> None:
 
 
 def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
-    """Immediately requeue the attempts of a worker's previous instances. Each instance needs a valid token."""
+    """Requeue the attempts that a restarted worker reports as lost with its previous process.
+
+    Each previous process, or *instance*, must be identified by a valid claim token.
+    """
     ended = {
         instance.instance_id: instance
         for instance in heartbeat.ended_instances
@@ -167,9 +170,9 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
 
 
 def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence[EndedInstance]) -> None:
-    """Record crashes of worker instances that were running direct calls.
+    """Record the crashes of worker processes that were running direct function calls, which start without a claim.
 
-    Direct calls are not claimed, so the token from the dispatch message serves as proof.
+    The token from the call's dispatch message proves that the worker had received the call.
     """
     stored = tick.tx.tasks.load([instance.task for instance in instances])
     for instance in instances:

@@ -91,7 +91,7 @@ def _alert_fleet_full(tick: Tick) -> None:
 
 
 def _recall_dispatches(tick: Tick, workers: set[str]) -> None:
-    """Requeue the unclaimed dispatches of workers that may no longer accept work."""
+    """Requeue the tasks dispatched to these workers but not claimed yet, because they may take no more work."""
     for row in list(tick.state.attempts.in_flight.values()):
         if row.state is TaskState.DISPATCHED and row.worker in workers:
             requeue(tick, row)

@@ -99,7 +99,10 @@ def poll_database(tick: Tick) -> None:
 
 
 def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limit: int) -> None:
-    """Expand accepted runs, starting with workflows that use little CPU, even if their runs are beyond this page."""
+    """Create the tasks of newly accepted runs, starting with workflows that have used little scheduler CPU time.
+
+    Runs of those workflows are included even if they are not in `page`.
+    """
     found = {run.id: (run, definition) for run, definition in page}
     # A page of large definitions is truncated, so its length does not show whether there are more runs.
     for exclusion in tick.cpu.get_exclusions("runs") if page else ():
@@ -114,7 +117,7 @@ def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limi
 
 
 def _add_quiet_commands(tick: Tick, page: Sequence[RunCommand], limit: int) -> list[RunCommand]:
-    """Return a page of commands, plus the later commands of workflows that use little CPU."""
+    """Return a page of run commands, plus later ones for workflows that have used little scheduler CPU time."""
     found = {entry.id: entry for entry in page}
     for exclusion in tick.cpu.get_exclusions("run_commands") if len(page) == limit else ():
         found |= {entry.id: entry for entry in tick.tx.commands.list_pending(tick.state.epochs, limit, exclusion)}
@@ -122,7 +125,10 @@ def _add_quiet_commands(tick: Tick, page: Sequence[RunCommand], limit: int) -> l
 
 
 def _overtakes_rerun(tick: Tick, command: RunCommand) -> bool:
-    """Return whether a command may overtake a rerun that is waiting for tasks to stop, because it may unblock it."""
+    """Return whether a run command may execute ahead of a pending rerun of the same run.
+
+    The rerun is waiting for tasks to stop, and a cancel, pause, resume, approval or rejection may be what unblocks it.
+    """
     may_unblock = command.action in ("cancel", "pause", "resume", "approve", "reject")
     return may_unblock and any(run.rerun_pending for run in tick.runs.read_many({command.run}).values())
 
@@ -139,7 +145,10 @@ def _run_command(tick: Tick, command: RunCommand) -> bool:
 
 
 def _handle_due(tick: Tick, page: Sequence[TaskRow], limit: int) -> None:
-    """Handle due tasks, starting with workflows that use little CPU, even if their tasks are beyond this page."""
+    """Handle the tasks whose timer has expired, starting with workflows that have used little scheduler CPU time.
+
+    Tasks of those workflows are included even if they are not in `page`.
+    """
     found = {row.ref: row for row in page}
     for exclusion in tick.cpu.get_exclusions("tasks") if len(page) == limit else ():
         found |= {row.ref: row for row in tick.tx.tasks.list_due(tick.state.epochs, tick.now, limit, exclusion)}
@@ -160,7 +169,10 @@ def _iter_valid_tasks(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
 
 
 def _iter_runnable_commands(tick: Tick, pending: Sequence[RunCommand]) -> Iterator[RunCommand]:
-    """Yield the commands that are not behind a quarantined command of the same run. Only a cancel may overtake one."""
+    """Yield the run commands that may execute, leaving out those that come after a quarantined command of their run.
+
+    A cancel is yielded even then.
+    """
     stuck: set[RunId] = set()
     for command in pending:
         if tick.state.quarantine.holds((command.run, command.id), tick.now):
@@ -179,7 +191,7 @@ def age_priorities(tick: Tick) -> None:
 
 
 def retry_quarantined_rows(tick: Tick) -> None:
-    """Reload the ready queues when a row quarantine has expired, because they were filled without that row."""
+    """Reload the ready queues and recheck the maps when a corrupt row's quarantine ends, so that it is tried again."""
     if tick.state.quarantine.remove_expired(tick.now):
         tick.state.maps.mark_all_pending()
         for ready_queue in tick.tx.tasks.list_ready_queues(tick.state.epochs):
@@ -187,7 +199,7 @@ def retry_quarantined_rows(tick: Tick) -> None:
 
 
 def refill_windows(tick: Tick) -> None:
-    """Refill the in-memory windows of ready queues that are running low. Later ticks handle any excess."""
+    """Load more tasks from the database for the ready queues that have few left in memory, up to a limit per tick."""
     state = tick.state
     low = state.ready_queues.take_to_refill(_MAX_REFILLS_PER_TICK)
     if len(low) == _MAX_REFILLS_PER_TICK:

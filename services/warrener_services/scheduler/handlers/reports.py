@@ -138,7 +138,10 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
 
 
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """Handle a cache attempt or a `target_down` failure, which use no retry. Return whether the report was one."""
+    """Handle the report of an attempt that does not count against the task's retries, and return whether it was one.
+
+    Such an attempt either found its target down, or only hashed or copied files for the result cache.
+    """
     if report.cause is FailureCause.TARGET_DOWN and report.outcome is AttemptOutcome.FAILED:
         return handle_target_down(tick, row, report.message)
     if row.templated and handle_cache_attempt_end(tick, row, report):
@@ -267,7 +270,7 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
 
 
 def _is_task_quarantined(tick: Tick, report: AttemptReport, row: TaskRow | None) -> bool:
-    """Return whether the reported attempt is in flight in a quarantined row."""
+    """Return whether a report is for a running attempt that the scheduler ignores because its task row is corrupt."""
     if row is None:
         return report.task in tick.tx.tasks.unreadable
     return (

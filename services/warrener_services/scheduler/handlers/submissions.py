@@ -143,7 +143,7 @@ def accept_generated_run(tick: Tick, run: RunRow, text: str) -> None:
 
 
 def _should_expand_now(tick: Tick, run: RunRow) -> bool:
-    """Return whether this tick should expand a new run. If not, arrange for its shard leader to poll for it."""
+    """Return whether this tick should create a new run's tasks. If not, make its shard's leader poll for the run."""
     if not tick.state.owns(run.shard):
         tick.outbox.wake(run.shard)
     elif tick.is_full or run.concurrency is not None or run.not_before or run.expires_at:
@@ -180,7 +180,10 @@ def _accept_run(
 
 
 def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
-    """Expand a run that is stored as `accepted`. `text` is its definition, or None if that is too large to inline."""
+    """Create the tasks of a run in the `accepted` state if it may start, or have them planned in the background.
+
+    `text` is the run's definition, or None if that was too large to load with the run.
+    """
     run = tick.runs.get_current(loaded)
     if run.state != RunState.ACCEPTED or run.id in tick.state.runs.expansions:
         return  # The run was cancelled in this tick, or it is already being planned in the background.

@@ -122,7 +122,7 @@ def _handle_due_dispatched(tick: Tick, row: TaskRow) -> None:
 
 
 def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
-    """Requeue an unclaimed task unless its dispatch can be extended, and return whether it was extended."""
+    """Requeue a dispatched task no worker has claimed in time, or give it more time. Return whether it got more."""
     if can_be_claimed(tick, row) and not _is_overbooked(tick, row):  # Otherwise the worker is not at fault.
         if _extend_assigned_dispatch(tick, row):
             return True
@@ -167,7 +167,10 @@ def recall_overbooked(tick: Tick) -> None:
 
 
 def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
-    """Return whether tasks from the shared queue or another scheduler have taken the capacity of a dispatch."""
+    """Return whether the worker that a task was dispatched to has more work than capacity.
+
+    Tasks from the shared queue or from another scheduler can take the capacity first.
+    """
     state, worker = tick.state, tick.state.fleet.get(row.worker or "")
     if worker is None or not state.fleet.is_alive(worker.name, tick.now):
         return False
@@ -175,7 +178,10 @@ def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
 
 
 def _extend_assigned_dispatch(tick: Tick, row: TaskRow) -> bool:
-    """Extend a dispatch to a specific live worker, up to the dispatch timeout, and return whether it was extended."""
+    """Give a live worker more time to claim a task addressed to it, up to the dispatch timeout.
+
+    Return whether it got any.
+    """
     if row.worker is None or row.dispatched_at is None or not tick.state.fleet.is_alive(row.worker, tick.now):
         return False
     ends_at = row.dispatched_at + tick.config.dispatch_timeout

@@ -34,7 +34,7 @@ def was_granted(
 
 
 def has_known_token(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """Return whether a report carries the attempt's dispatch token or the token of the attempt's holder."""
+    """Return whether a report carries a token issued for the attempt, in its dispatch or its grant."""
     keys = tick.config.keys
     app = get_queue_app(row.task_queue) or ""
     if any(

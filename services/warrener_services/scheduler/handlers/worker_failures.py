@@ -60,7 +60,7 @@ A live worker sends a heartbeat every third of the lease.
 
 
 def is_holder_dead(tick: Tick, row: TaskRow) -> bool:
-    """Return whether the worker instance that held an attempt appears to be dead, rather than merely unreachable."""
+    """Return whether the worker process that was running an attempt appears to be dead, not merely unreachable."""
     worker = tick.state.fleet.get(row.worker or "")
     if worker is not None and worker.instance_id != row.instance_id:
         return True
@@ -121,7 +121,7 @@ def _can_isolate(tick: Tick, row: TaskRow) -> bool:
 def record_direct_crash(
     tick: Tick, row: TaskRow, worker: WorkerName, instance_id: InstanceId, held_tasks: Collection[TaskRef]
 ) -> None:
-    """Record that a worker instance crashed while it was running a direct call.
+    """Record that a worker process crashed while it was running a function call that it had started without a claim.
 
     Repeated reports of the same crash count once. Later attempts of the call must be claimed.
     """
@@ -136,7 +136,7 @@ def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: Instan
 
 
 def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
-    """Return the tasks of this scheduler that were held by the same worker instance as this task."""
+    """Return this scheduler's tasks that were running in the same worker process as this task."""
     assert row.instance_id is not None
     held_tasks = tick.attempts.of_dead_workers.get(row.instance_id)
     if held_tasks is None:  # Computed once per tick, because an instance may have held thousands of attempts.
@@ -147,7 +147,7 @@ def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
 
 
 def _get_silent_host_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
-    """Return the tasks held by other workers on the same host that have been silent for as long."""
+    """Return the tasks running on other workers of this task's host, if those workers no longer send heartbeats."""
     worker = tick.state.fleet.get(row.worker or "")
     if worker is None:
         return set()

@@ -98,7 +98,7 @@ def is_admitted(tick: Tick, run: RunRow) -> bool:
 
 
 def queue_restart(tick: Tick, run: RunRow) -> None:
-    """Queue a finished run for admission like a new run. A run to which no limit applies is left unchanged."""
+    """Put a finished run that is to restart in the admission queue, if a quota or run limit applies to it."""
     if run.parent is not None:
         _inherit_bounds(tick, run)
     has_quota = run.parent is None and tick.state.scheduling.policy.get_quota(run.owner).max_queued is not None
@@ -108,7 +108,10 @@ def queue_restart(tick: Tick, run: RunRow) -> None:
 
 
 def handle_admit(tick: Tick, run: RunRow, _: RunCommand) -> bool:
-    """Handle an `admit` command: take the origin slot granted to the run, or return it if it is no longer needed."""
+    """Handle an `admit` command, which tells a waiting run that its schedule, backfill or trigger has room for it.
+
+    If the run no longer needs the slot, the schedule is refreshed so that another run can get it.
+    """
     if run.waits_for == "origin":
         _check_key(tick, run)
     else:
@@ -117,7 +120,7 @@ def handle_admit(tick: Tick, run: RunRow, _: RunCommand) -> bool:
 
 
 def admit_next(tick: Tick) -> None:
-    """Admit waiting runs into the slots of the runs that finished in this tick."""
+    """Admit the runs that were waiting for the `concurrency` keys of the runs that finished in this tick."""
     for key in sorted({run.concurrency for run in tick.runs.ended if run.concurrency is not None}):
         _admit_by_key(tick, key)
     for run in tick.runs.ended:
@@ -283,9 +286,9 @@ def _has_free_slot(active: int, max_active: int | None) -> bool:
 
 
 class OriginSlots:
-    """Tracks the run slots of the schedules, backfills and triggers of some deployed workflows during a tick.
+    """Counts the active runs of each schedule, backfill and trigger (a run's *origin*), and admits waiting runs.
 
-    Only the scheduler that leads the shards of these workflows may use it.
+    It covers some deployed workflows during one tick. Only the scheduler that leads their shards may use it.
     """
 
     def __init__(self, tick: Tick, names: Collection[str]) -> None:
@@ -314,21 +317,21 @@ class OriginSlots:
                 self._waiting[name].setdefault(origin, []).append(run_id)
 
     def get_holders(self, schedule: str, origin: str) -> Sequence[RunId]:
-        """Return the runs that hold a slot of an origin."""
+        """Return the active runs that count against the run limit of a schedule, backfill or trigger."""
         return self._holders[schedule, origin]
 
     def has_capacity(self, schedule: str, origin: str, max_active: int | None, runs: int = 1) -> bool:
-        """Return whether an origin may create this many new runs. Runs that are already waiting take precedence."""
+        """Return whether a schedule, backfill or trigger may create this many new runs. Waiting runs go first."""
         taken = len(self._holders[schedule, origin]) + len(self._waiting[schedule].get(origin, ()))
         return _has_free_slot(taken + runs - 1, max_active)
 
     def assign_slot(self, run: RunRow) -> None:
-        """Record that a run holds a slot of its origin."""
+        """Count a run against the run limit of the schedule, backfill or trigger that started it."""
         assert run.origin is not None
         self._holders[run.origin_schedule, run.origin].append(run.id)
 
     def admit_waiting(self, row: ScheduleRow) -> None:
-        """Assign a deployed workflow's free slots to the runs that are waiting for them."""
+        """Admit as many of a deployed workflow's waiting runs as its schedule, backfills and trigger have room for."""
         tick = self._tick
         for origin, waiting in self._waiting[row.name].items():
             page = tick.runs.read_many({*waiting[:_PAGE_SIZE]}).values()
@@ -342,7 +345,10 @@ class OriginSlots:
 
 
 def _get_origin_maximum(row: ScheduleRow, run: RunRow) -> int | None:
-    """Return the run limit of a run's origin. A removed schedule has no limit, and a corrupt one has a limit of 1."""
+    """Return how many active runs the schedule, backfill or trigger that started a run may have, or None for no limit.
+
+    A removed schedule has no limit, and a corrupt one has a limit of 1.
+    """
     if run.origin_max is not None or row.deployed.rule is None:
         return run.origin_max
     schedule = try_load_schedule(row.deployed.rule)
@@ -402,7 +408,7 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
 
 
 def _inherit_bounds(tick: Tick, run: RunRow) -> None:
-    """Give a restarting child run the limits of its top-level run, unless its parent task is waiting for it."""
+    """Make a restarting child run subject to the run limits of its top-level run, unless its parent task awaits it."""
     if _is_awaited_by_task(tick, run):
         run.concurrency = run.max_runs = run.origin = run.origin_max = run.origin_workflow = None
         return
@@ -430,9 +436,10 @@ def _is_awaited_by_task(tick: Tick, run: RunRow) -> bool:
 
 
 def _may_be_awaited(run: RunRow) -> bool:
-    """Return whether a run can be queued behind a run with a later logical time.
+    """Return whether an active run might be waiting for this queued run.
 
-    The database query `runs.list_queued` selects the same runs.
+    That is possible for a restart, and for a run of a schedule, backfill or trigger, because it can be queued behind a
+    run with a later logical time. The database query `runs.list_queued` selects the same runs.
     """
     return run.previous_state is not None or run.origin is not None
 
@@ -449,7 +456,10 @@ class _AwaitedSet:
 
 
 class _IdleHolders:
-    """Finds, among the oldest slot holders, the runs that are only waiting for other runs or for data sets."""
+    """Finds the active runs that count against a run limit but are only waiting for other runs or for data sets.
+
+    Only the oldest active runs are examined.
+    """
 
     def __init__(self, tick: Tick, holders: Collection[RunId]) -> None:
         self._tick = tick
@@ -461,7 +471,7 @@ class _IdleHolders:
         self.idle = [other for other in found if other is not None]
 
     def count(self, run: RunRow) -> int:
-        """Return how many idle holders are waiting for a run, directly or through each other."""
+        """Return how many of the idle active runs are waiting for a queued run, directly or through each other."""
         outermost = run if run.parent is None else list_run_ancestry(self._tick, run.id)[-1]
         runs: dict[str, RunRow] = {run.id: outermost, **{other.waiter.id: other.waiter for other in self.idle}}
         found = find_downstream(

@@ -15,7 +15,10 @@ from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_CONFIRM_TIMEOUT = timedelta(seconds=5)
-"""How long a cancelled attempt without a lease (a direct call or a held attempt) may still send its report."""
+"""How long a cancelled attempt that has no lease may still send its report.
+
+Such an attempt is an unclaimed function call, or has lost its worker with `on_lost: hold`.
+"""
 
 
 def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown: bool = False) -> None:

@@ -70,7 +70,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
 
 
 def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
-    """Start an attempt of a task that consists of waiting for its child run."""
+    """Start a new attempt of a sub-workflow task, which stays deferred until its child run ends or it times out."""
     timeout_s = build_attempt_policy(tick, row).timeout_s
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
     tick.transition(
@@ -101,7 +101,7 @@ def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool 
 
 
 def on_parent_due(tick: Tick, row: TaskRow) -> None:
-    """Handle the timer of a task with a child run: either its completion was postponed, or it has timed out.
+    """Handle the expired timer of a sub-workflow task: finish the task if that was postponed, or apply its timeout.
 
     After a timeout, the child run is cancelled, and the task fails once that run has finished.
     """

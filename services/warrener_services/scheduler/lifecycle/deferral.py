@@ -37,10 +37,10 @@ _CLOCK_SKEW_MARGIN = timedelta(seconds=2)
 
 
 def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """Continue a task after a cache attempt.
+    """Continue a task after an attempt that only hashed its inputs or copied cached output files for the result cache.
 
     Returns:
-        False if this was not a cache attempt, or if its failure must be handled like that of any other attempt.
+        False if this was no such attempt, or if its failure must be handled like that of any other attempt.
     """
     state, is_done = row.wait_state, report.outcome is AttemptOutcome.SUCCEEDED
     if state.cache_attempt is None or report.cause is FailureCause.LOST:

@@ -43,12 +43,15 @@ _COST_PER_LINE, _COST_PER_BYTE = 2_000, 20
 
 
 def is_reader(row: TaskRow) -> bool:
-    """Return whether a task is a map's reader. It is named `map[]`, whereas an item always has a non-empty key."""
+    """Return whether a task is the helper task that reads a map's items from a file.
+
+    That task is named `MAP[]`, whereas an item always has a non-empty key.
+    """
     return row.parent is not None and row.name.partition("[")[2] == "]"
 
 
 def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
-    """Create a map's reader task with task number `n`.
+    """Create the helper task that reads a map's items from a file, with task number `n`.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if the file path cannot be rendered or is invalid.
@@ -107,7 +110,7 @@ def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemsSpec
 
 
 def save_page(tick: Tick, row: TaskRow, output: str) -> None:
-    """Save the page that a reader reported, and either schedule the next page or finish the reader."""
+    """Save a page of map items read from a file, and request the next page or finish the task that reads them."""
     if row.state is TaskState.CANCELLING:
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
@@ -131,7 +134,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
 
 
 def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec, str]:
-    """Return the reader's spec for the next page, and the items of this page as JSON.
+    """Return the request for the next page of a map's item file, and the items of the page in `output` as JSON.
 
     Raises:
         ValueError: If the page is malformed, or the file has too many lines or bytes.
@@ -160,10 +163,10 @@ def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec
 
 
 def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
-    """Return the items from all pages of a finished reader.
+    """Return all map items that a finished helper task has read from a file, by joining its stored pages.
 
     Raises:
-        TaskFailedError: If the reader did not read the whole file.
+        TaskFailedError: If the task did not read the whole file.
     """
     request = ReadItemsSpec.model_validate_json(reader.spec)
     if not request.is_complete:

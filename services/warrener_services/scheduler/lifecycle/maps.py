@@ -75,7 +75,7 @@ _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
 
 
 def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> None:
-    """Open a map whose dependencies are met, and compute its items unless it already has them.
+    """Start a map (a `for_each` task) whose dependencies are met, and compute its items unless it already has them.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if the items cannot be computed.
@@ -149,9 +149,12 @@ def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> N
 
 
 def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
-    """Skip or fail a map if the map that it follows ended that way without items, and return whether it did.
+    """Skip or fail a map that iterates over another map's items, if that map was skipped or failed without any items.
 
     This check is needed because the map's join mode may have tolerated that result.
+
+    Returns:
+        Whether the map was skipped or failed.
     """
     if get_map_row(tick, followed) is not None:
         return False
@@ -170,7 +173,7 @@ def _fail_upstream(tick: Tick, row: TaskRow, followed: TaskRow) -> None:
 
 
 def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
-    """Return the number of items in the followed map.
+    """Return the number of items in the upstream map that a map follows item by item.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if an operator skipped that map, so that it never had an item list.
@@ -185,7 +188,7 @@ def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
 
 
 def get_map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
-    """Return an open or closed map's row, including this tick's changes, or None if the task has no items."""
+    """Return the row with a map's item counts, including this tick's changes, or None if the task has no items."""
     row = get_cached_map_row(tick, ref) or tick.tx.maps.load([ref]).get(ref)
     return row if row is not None and row.size else None
 
@@ -212,7 +215,7 @@ def record_item_end(tick: Tick, row: TaskRow) -> None:
 
 
 def _get_parent_map(tick: Tick, item: TaskRow) -> ActiveMap | None:
-    """Return the open map of an item, or None if the map is closed or the item is from an earlier list."""
+    """Return the unfinished map that an item belongs to, or None if it has finished or has since replaced its items."""
     active_map = None if item.parent is None else tick.state.maps.get(TaskRef(item.run, item.parent))
     return active_map if active_map is not None and active_map.row.is_waiting_for(item.n) else None
 
@@ -306,7 +309,7 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
 
 
 def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run: RunRow) -> None:
-    """Start a map's reader, or, once the reader has finished, open the map with the lines that it read."""
+    """Start the task that reads a map's items from a file or, once that task has finished, start the map with them."""
     stored = tick.tx.tasks.load([row.ref, row.reader])
     task = tick.tasks.get_current(stored[row.ref])
     tick.maps.save(row, is_new=True)  # Write the whole row, because its first task number changes.
@@ -329,7 +332,7 @@ def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run
 
 
 def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> None:
-    """Start as many items of a map as its bounds and its run's throttle allow."""
+    """Start as many more items of a map as its own limits and the `max_parallel` of its run and groups allow."""
     row = active_map.row
     is_short = is_ready_queue_short(tick.state, active_map.last_item or template.task)
     # Items beyond the throttle's capacity would only wait, and each would need a task row.
@@ -359,7 +362,9 @@ def _add_to_run_counts(tick: Tick, run: RunRow, row: MapRow, started: int) -> No
 
 
 def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> bool:
-    """Create an item for each started item of the followed map, with an ordinary dependency on that item.
+    """Create the next items of a map that follows another map item by item, one for each started upstream item.
+
+    Each new item gets an ordinary dependency on its upstream item.
 
     Returns:
         Whether no more items will be created. A fail-fast map can finish before it has started all of its items.
@@ -522,7 +527,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
 
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
-    """Give a new item a spec with unrendered templates, and charge for its size, since parameters can be large."""
+    """Give a new map item a spec with unrendered templates, and add its size to the tick's cost."""
     row.spec, row.templated = dump_json(spec), True
     tick.cost.evaluation += _COST_PER_BYTE * len(row.spec)
 
@@ -550,7 +555,7 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
 
 
 def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate) -> TaskRow | None:
-    """Return the map that this map follows, if it has finished unsuccessfully."""
+    """Return the upstream map that a map follows item by item if it has finished unsuccessfully, otherwise None."""
     if (n := template.unresolved_spec["for_each"].get("of")) is None:
         return None
     ref = TaskRef(run, n)

@@ -18,11 +18,14 @@ from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.tick.tick import Tick
 
 _BATCH_SIZE = 2_000
-"""The maximum number of a run's tasks that one tick holds or releases."""
+"""The maximum number of a run's tasks that one tick pauses or resumes."""
 
 
 def release_throttled_tasks(tick: Tick, start_task: Callable[[Tick, TaskRow], None]) -> None:
-    """Release the held tasks of throttled runs that now have capacity. `start_task` starts sub-workflow tasks."""
+    """Make ready the tasks that `max_parallel` was holding back, in the runs that now have room for more tasks.
+
+    `start_task` is called instead for sub-workflow tasks.
+    """
     while tick.throttles.freed_runs:
         # Release child runs before their parents.
         freed, tick.throttles.freed_runs = sorted(tick.throttles.freed_runs, key=get_creation_key, reverse=True), set()
@@ -59,7 +62,10 @@ def _is_held(row: TaskRow) -> bool:
 
 
 def release_task(tick: Tick, row: TaskRow) -> None:
-    """Release a task if it is held. A sub-workflow task has no ready queue, so its timer starts it instead."""
+    """Make a task ready if only a pause or `max_parallel` was holding it back.
+
+    A sub-workflow task has no ready queue, so its timer is set to start it instead.
+    """
     if not _is_held(row) or tick.fail_if_corrupt(row):
         return
     if row.kind == TaskKind.WORKFLOW:
@@ -71,7 +77,7 @@ def release_task(tick: Tick, row: TaskRow) -> None:
 
 
 def pause_run(tick: Tick, run: RunRow) -> bool:
-    """Pause a run, and return whether all of its ready tasks are now held."""
+    """Pause a run, move a batch of its ready tasks back to `waiting`, and return whether no ready task is left."""
     if run.state in FINAL_RUN_STATES:
         return True
     if run.paused_at is None:
@@ -88,7 +94,7 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
 
 
 def resume_run(tick: Tick, run: RunRow) -> bool:
-    """Resume a paused run, and return whether all of its held tasks are now released or waiting for a throttle."""
+    """Resume a paused run, make a batch of its paused tasks ready, and return whether that was the last batch."""
     if run.state in FINAL_RUN_STATES:
         return True
     if run.paused_at is not None:
@@ -99,7 +105,10 @@ def resume_run(tick: Tick, run: RunRow) -> bool:
 
 
 def release_held_tasks(tick: Tick, run: RunRow) -> bool:
-    """Release a batch of a run's held tasks unless it is paused, and return whether no more can be released."""
+    """Make ready a batch of the tasks that a pause or `max_parallel` held back. Return whether it was the last batch.
+
+    Nothing happens while the run is paused.
+    """
     if run.paused_at is not None:
         return True
     throttle = tick.state.runs.throttles.get(run.id)
@@ -141,14 +150,14 @@ def _forward_to_children(tick: Tick, run: RunRow, action: CommandAction) -> None
 
 
 def start_pause(tick: Tick, run: RunRow) -> None:
-    """Mark a run as paused, without holding the tasks that are already ready."""
+    """Mark a run as paused. Unlike `pause_run`, this leaves the tasks that are already ready in their queues."""
     run.paused_at = tick.now
     tick.runs.mark_dirty(run)
     tick.state.runs.paused.add(run.id)
 
 
 def end_pause(tick: Tick, run: RunRow) -> None:
-    """Mark a run as no longer paused, without releasing its held tasks."""
+    """Mark a run as no longer paused. Unlike `resume_run`, this does not make its paused tasks ready."""
     if run.is_reopening:
         tick.runs.ended.append(run)  # The finished run held its admission slots while it was being reopened.
     run.paused_at = None

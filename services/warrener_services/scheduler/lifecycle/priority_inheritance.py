@@ -21,7 +21,10 @@ _BATCH_SIZE = 1_000
 
 
 def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Apply the stored inherited urgency to one batch of a run's tasks, and queue a command for the next batch."""
+    """Give a batch of a run's tasks the priority and deadline that they inherit from the tasks waiting for them.
+
+    If more tasks remain, a command for the next batch is queued.
+    """
     detail = json.loads(command.detail or "{}")
     first = detail.get("first", 0)
     numbers = [detail["only"]] if "only" in detail else range(first, first + min(_BATCH_SIZE, max(run.tasks, 50)))
@@ -49,7 +52,10 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
 
 
 def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
-    """Request an update of a run's inherited urgency after its tasks were reopened or changed, if it may have any."""
+    """Queue a command that reapplies inherited priorities and deadlines to a run whose tasks were reopened or changed.
+
+    No command is queued if the run cannot have inherited any.
+    """
     names = [ancestor.id for ancestor in list_run_ancestry(tick, run.id)]
     if any(
         row.base_urgency is not None or row.policy.uses_events for row in rows

@@ -236,7 +236,10 @@ def _apply_revision_fields(run: RunRow, detail: Mapping[str, Any]) -> RunRow:
 
 
 def _reject_started_tasks(tick: Tick, revision: RunRevision, rows: Iterable[TaskRow]) -> None:
-    """Raise `InvalidStateError` if a started task was named for a change. Only an open map can still be changed."""
+    """Raise `InvalidStateError` if a user asked to change a task that has already started.
+
+    The exception is an unfinished map that can keep its items.
+    """
     for row in rows:
         if row.state is not TaskState.DEFERRED or not revision.can_keep_map_items(tick, row):
             raise InvalidStateError(
@@ -265,7 +268,11 @@ def _reject_stale_revision(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -
 def _update_continuing_tasks(
     tick: Tick, revision: RunRevision, rows: Iterable[TaskRow], changed_work: Collection[str]
 ) -> set[int]:
-    """Apply as much of a revision as possible to tasks that are not reopened, and return the open maps among them."""
+    """Apply what is possible of a run's new definition to the tasks that are not rerun, such as their new priority.
+
+    Returns:
+        The unfinished maps among the tasks that were updated.
+    """
     maps = set()
     for row in rows:
         is_moved = revision.run.parent is not None and row.deadline_at != revision.build_task_row(row.name).deadline_at
@@ -514,7 +521,9 @@ def remove_outdated_tasks(tick: Tick, run: RunRow) -> None:
 
 
 def build_generated_revision(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, str] | None:
-    """Return the revision that results if an operator supplies a task's output, or None if it changes no tasks.
+    """Return the change to a run's definition that adds the tasks defined in an output supplied by an operator.
+
+    The result is None if the output adds or removes no tasks.
 
     Raises:
         InvalidStateError: If the output defines invalid tasks, or the run is too large to be revised.

@@ -42,7 +42,7 @@ def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> No
 
 
 def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[TaskRow]) -> None:
-    """Recompute the outcome for `finally` tasks that are rerun or revised.
+    """Recompute a run's outcome so far, and store it in the specs of the `finally` tasks that are rerun or revised.
 
     The run's counts cannot be used for this, because they include the results of the `finally` tasks.
     """
@@ -127,7 +127,7 @@ def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
 
 
 def _start_final_tasks(tick: Tick, run: RunRow) -> None:
-    """Release a run's `finally` tasks, and start those that do not depend on another `finally` task."""
+    """Start a run's `finally` tasks after all others have finished, except those that need another `finally` task."""
     assert run.final_task_count is not None
     # Tasks that finished in this tick are still unfinished in the database.
     limit = run.final_task_count + len(tick.tasks.finished)

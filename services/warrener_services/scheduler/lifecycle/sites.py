@@ -36,7 +36,7 @@ _IDLE_POLL_INTERVAL = timedelta(seconds=10)
 
 
 def poll_lost_sites(tick: Tick) -> None:
-    """Check the next few runs whose site is lost, at most once a second."""
+    """Fail the `on_site_lost: fail` tasks of the next few runs whose site has no live worker, once a second."""
     state, monitor, lost_after = tick.state, tick.state.fleet.site_monitor, tick.config.site_lost_after
     if not state.runs.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
         return
@@ -71,7 +71,7 @@ def _check_next_runs(tick: Tick, lost: set[SiteLocation]) -> None:
 
 
 def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
-    """Fail a run's blocked tasks that have `on_site_lost: fail`, and return whether there were any.
+    """Fail the ready tasks with `on_site_lost: fail` of a run whose site is lost, and return whether there were any.
 
     If there were, their successors may become ready and need the same check.
     """
@@ -93,7 +93,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
 
 
 def unpin_lost_runs(tick: Tick) -> None:
-    """Unpin each run that lost an attempt in this tick from its site.
+    """Let the runs that lost an attempt in this tick continue at any site, instead of only the site they are pinned to.
 
     A run stays pinned if an in-flight or succeeded task has files there.
     """
@@ -131,7 +131,7 @@ def uses_run_directory(row: TaskRow) -> bool:
 
 
 def get_required_location(tick: Tick, row: TaskRow) -> SiteLocation | None:
-    """Return the current location where a task must run, or None if it can run anywhere."""
+    """Return the site and directory where a task must run, or None if it can run anywhere."""
     own = SiteLocation(row.site) if row.site else None
     location = tick.state.runs.sites.get(row.run)
     if location is None:
@@ -143,10 +143,10 @@ def get_required_location(tick: Tick, row: TaskRow) -> SiteLocation | None:
 
 
 def _must_stay_at_site(tick: Tick, row: TaskRow, location: SiteLocation) -> bool:
-    """Return whether a job that could run at another site must wait for its run's location instead.
+    """Return whether a job that is allowed to run at another site must nevertheless run at the site of its run.
 
-    It must if its target has a worker at that location. It also must while no worker there is alive, because the
-    lost-site check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
+    It must if its target has a worker at that site. It also must while no worker there is alive, because the lost-site
+    check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
     """
     fleet, now = tick.state.fleet, tick.now
     if not row.site and any(worker.location == location for worker in fleet.list_available(row.task_queue, now)):
@@ -166,7 +166,7 @@ def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
 
 
 def pin_run_to_site(tick: Tick, row: TaskRow, location: SiteLocation) -> None:
-    """Pin a run to a location when the first task that uses the run's directory is claimed."""
+    """Pin a run to a site and directory when a worker claims the first task that uses the run's files."""
     if (
         row.run in tick.state.runs.sites
         or not uses_run_directory(row)
@@ -198,7 +198,7 @@ def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> l
 
 
 def get_cross_site_origin(tick: Tick, row: TaskRow, location: SiteLocation) -> RunSite | None:
-    """Return the run's site if running a job at `location` makes it a cross-site job, otherwise None.
+    """Return the site that has a run's files if a job of the run is about to run at a different site, otherwise None.
 
     Two site names that refer to the same directory count as one site.
     """
@@ -218,7 +218,7 @@ _REKEY_BATCH_SIZE = 2_000
 
 
 def _unpin(tick: Tick, run: RunRow) -> None:
-    """Unpin a run, and request new scheduling keys for its ready tasks, which no longer wait for the site."""
+    """Let a run continue at any site, and queue a command that moves its ready tasks to the matching ready queues."""
     run.location = None
     del tick.state.runs.sites[run.id]
     tick.add_command(run.id, "rekey")

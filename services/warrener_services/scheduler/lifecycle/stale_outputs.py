@@ -46,7 +46,11 @@ def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
 
 
 def mark_ended_task(tick: Tick, row: TaskRow) -> None:
-    """Update a run's stale outputs after one of its tasks has finished."""
+    """Update the run's list of outdated output files, which workers delete, after one of its tasks has finished.
+
+    If a rerun of the task failed or was skipped by a condition, the files of its earlier execution are outdated. If the
+    task is a map, the files of its replaced items may now be deleted.
+    """
     if row.for_each:
         run = tick.runs.get_for_update(row.run)
         if run is not None and run.stale_outputs is not None:
@@ -67,7 +71,10 @@ def mark_ended_task(tick: Tick, row: TaskRow) -> None:
 
 
 def list_stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
-    """Return the value of the `stale_outputs` field for a task's dispatch message."""
+    """Return the tasks whose outdated output files a worker must delete before it starts this task.
+
+    Each entry is a range of task numbers, first and last, and the last attempt whose files are outdated.
+    """
     run = tick.runs.read_many({row.run}).get(row.run) if row.kind in (TaskKind.JOB, TaskKind.STAGE) else None
     return [] if run is None else [entry[:3] for entry in _parse_ranges(run) if entry.after_map is None]
 

@@ -81,7 +81,10 @@ def propagate_to_successors(tick: Tick) -> None:
 
 
 def _start_chained_maps(tick: Tick) -> None:
-    """Start the maps that follow newly opened maps, and apply item results that predate their following items."""
+    """Start the maps that follow a newly started map item by item.
+
+    New items whose upstream item had already finished are also given that item's result.
+    """
     opened, tick.maps.opened = {row.ref: row for row in tick.maps.opened}, []
     for upstream, condition, loaded in _iter_successors(tick, opened) if opened else ():
         row = tick.tasks.get_current(loaded)
@@ -155,7 +158,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
 
 
 def can_handle_failure(row: TaskRow, condition: str | None) -> bool:
-    """Return whether a task's success excuses the failure of a dependency with this edge condition."""
+    """Return whether a task is a failure handler, whose success keeps a failed dependency from failing the run."""
     return condition in _FAILURE_CONDITIONS and row.policy.handles_failure
 
 
@@ -202,7 +205,7 @@ def get_chosen_case(need: TaskRow) -> str | None:
 
 
 def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, verdict: EdgeVerdict) -> None:
-    """Store why a task may not be able to run: its first broken edge, or else its first void edge."""
+    """Store on a task why it may be skipped or fail: its first failed dependency, else its first unmet one."""
     if verdict is EdgeVerdict.BROKEN:
         if row.message is None or row.cause is not None:
             # In a chain of failures, every task names the original failure.
@@ -223,7 +226,7 @@ def _describe_state(state: TaskState) -> str:
 
 
 def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
-    """Excuse the failures of the dependencies that a succeeded handler task has recovered from."""
+    """Mark the failed dependencies of a successful failure handler as handled, so that they do not fail the run."""
     needs = [
         TaskRef(handler.run, n)
         for n, condition in tick.tx.tasks.list_needs(handler.ref)
@@ -234,7 +237,7 @@ def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
 
 
 def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
-    """Excuse a task if it failed, so that it does not fail its run. The handler may finish before or after it."""
+    """Mark a failed task as handled, so that it does not fail its run. Its handler may finish before or after it."""
     if not row.has_failed or row.excused:
         return
     tick.tasks.mark_dirty(row)

@@ -17,16 +17,8 @@ from warrener.core.timezones import SECOND
 from warrener.db.rows.events import InboxItemType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.conditions import (
-    CacheCondition,
-    Condition,
-    dump_conditions,
-)
-from warrener.events.topics import (
-    compute_short_digest,
-    format_task_key,
-    format_wait_name,
-)
+from warrener.events.conditions import CacheCondition, Condition, dump_conditions
+from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, parse_limit_uses
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, AwaitRecord
 from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec, resolve_spec
@@ -43,13 +35,19 @@ def is_blocked(row: TaskRow) -> bool:
 
 
 def is_unstarted(row: TaskRow) -> bool:
-    """Return whether a task is unstarted, with conditions or a cache key that an upstream rerun would invalidate."""
+    """Return whether a task has not started, and would have to be evaluated again if an upstream task were rerun.
+
+    A ready task counts only if it uses features such as `awaits` or `cache`, whose results the rerun would invalidate.
+    """
     is_queued = row.state is TaskState.READY and row.policy.uses_events
     return row.state is TaskState.WAITING or is_blocked(row) or is_queued
 
 
 def clear_wait_state(tick: Tick, row: TaskRow) -> None:
-    """Clear a task's wait state except for its history, which cancels its waits and ends its role as cache leader."""
+    """Cancel a task's waits and give up any cache entry that it was to compute, by clearing its wait state.
+
+    The record of its last `awaits` wait and the awaited values are kept.
+    """
     if row.wait_state.text is not None and row.wait_state != row.wait_state.history:
         tick.tasks.mark_dirty(row)
         row.wait_state = row.wait_state.history
@@ -145,7 +143,10 @@ def _get_run_zone(tick: Tick, run: RunRow) -> Json:
 
 
 def assign_defer_token(tick: Tick, row: TaskRow) -> None:
-    """Give each try of a `defer` task its own token. An attempt that replaces a lost one reuses the token."""
+    """Create the callback token with which a `defer` task can be completed later, if its current try has none yet.
+
+    Each try gets its own token. An attempt that replaces a lost one reuses the token.
+    """
     state = row.wait_state
     if row.policy.uses_events and state.token_tries != row.tries and "defer" in row.parse_spec().get("data", ()):
         token = f"{row.run}.{row.n}.{tick.config.rng.getrandbits(128):032x}"
@@ -154,9 +155,9 @@ def assign_defer_token(tick: Tick, row: TaskRow) -> None:
 
 
 def check_cache(tick: Tick, row: TaskRow) -> bool:
-    """Return whether a task should get an attempt now.
+    """Start a result cache lookup for a task that needs one, and return whether the task should be dispatched now.
 
-    If not, the task is waiting for a cache lookup, or has failed because its cache key cannot be computed.
+    If not, the task is waiting for the lookup, or has failed because its cache key cannot be computed.
     """
     state = row.wait_state
     if not row.policy.uses_events or state.leader_ticket is not None or state.cache_attempt is not None:
@@ -238,7 +239,10 @@ def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, A
 
 
 def _list_callers(tick: Tick, run: RunId) -> list[Json]:
-    """Identify the chain of parent tasks of a run, using values that are the same in every top-level run."""
+    """Return the name, sub-workflow and map item of each task that encloses a child run, for use in a cache key.
+
+    These values are the same in every top-level run, unlike run IDs.
+    """
     found: list[Json] = []
     for inner in list_run_ancestry(tick, run):
         if (ref := inner.parent_task) is not None:
@@ -269,7 +273,7 @@ def _get_item_value(tick: Tick, row: TaskRow) -> Json:
 
 
 def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> bool:
-    """Return whether a cache leader's key is still the one that it looked up.
+    """Return whether a task that has computed a cacheable result still has the cache key that it looked up.
 
     With `join: any`, another dependency may have finished since the lookup and changed the key.
     """
@@ -283,6 +287,6 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
 
 
 def repeat_attempt(tick: Tick, row: TaskRow, message: str) -> None:
-    """End an attempt without counting it as a try, and schedule another one."""
+    """End a task's attempt without counting it against the task's retries, and schedule another attempt."""
     tick.record_attempt(row, Transition.REPEAT, None, message)
     tick.schedule_attempt(row, Transition.REPEAT, tick.now)

@@ -88,7 +88,7 @@ class InputBuffer:
 
 
 class BatchSizer:
-    """Decides how many messages each round takes.
+    """Decides how many broker messages each round of the tick loop takes. A round is one tick and its commit.
 
     Large rounds cost less per message, but an urgent submission must wait for the rounds in progress. Rounds therefore
     grow only while no urgent submission arrives: the number of submissions doubles while rounds stay short, and halves
@@ -101,33 +101,33 @@ class BatchSizer:
         self._urgent_until_s = 0.0
 
     def get_message_limit(self, now_s: float) -> int:
-        """Return the maximum number of messages for a round, excluding submissions."""
+        """Return the maximum number of messages, other than run submissions, that the next tick may take."""
         return _URGENT_BATCH_SIZE if now_s < self._urgent_until_s else MAX_ROUND_MESSAGES
 
     def get_submission_limit(self, now_s: float) -> int:
-        """Return the maximum number of submissions for a round."""
+        """Return the maximum number of run submissions that the next tick may take."""
         return 1 if now_s < self._urgent_until_s else self._submissions
 
     def get_extra_bytes(self, now_s: float) -> int:
-        """Return the total size up to which a round takes small submissions beyond the submission limit."""
+        """Return the total size up to which the next tick may take more run submissions than the usual maximum."""
         return 0 if now_s < self._urgent_until_s else _SMALL_SUBMISSIONS_BYTES
 
     def can_overlap(self, waiting: int, in_progress: int, now_s: float) -> bool:
-        """Return whether a round with `waiting` messages may start while one with `in_progress` messages is running.
+        """Return whether a tick for `waiting` messages may start while one for `in_progress` messages commits.
 
-        The fixed cost of a round equals that of about fifty messages, so a smaller round waits and collects more.
-        Shortly after an urgent submission, rounds do not overlap, because the next urgent submission would have to wait
-        for both.
+        The fixed cost of a tick equals that of about fifty messages, so a smaller tick waits and collects more. Shortly
+        after an urgent submission, ticks do not overlap, because the next urgent submission would have to wait for
+        both.
         """
         return waiting >= in_progress and now_s >= self._urgent_until_s
 
     def record_batch(self, submissions: Iterable[Delivery], now_s: float) -> None:
-        """Switch to small rounds for a while if any of these submissions is urgent."""
+        """Keep the ticks small for a while if any of these run submissions has the highest priority."""
         if any(delivery.priority == MAX_PRIORITY for delivery in submissions):
             self._urgent_until_s = now_s + _URGENT_PERIOD_S
 
     def adapt(self, *, submissions: int, seconds: float) -> None:
-        """Adjust the submission limit after a round that handled `submissions` submissions in `seconds`."""
+        """Double or halve the number of run submissions per tick, after a tick handled `submissions` in `seconds`."""
         if seconds > 2 * _TARGET_ROUND_S:
             self._submissions = max(1, self._submissions // 2)
         elif seconds < _TARGET_ROUND_S and submissions >= self._submissions:

@@ -48,7 +48,7 @@ class LargeRunPlanner:
                 await self._plan_run(run, expansion)
 
     async def _plan_run(self, run: RunId, expansion: ChunkedExpansion) -> None:
-        """Hand a run's chunks to the ticks until the last one is written or the run is cancelled."""
+        """Plan a large run, and hand its chunks to the ticks until the last one is written or the run is cancelled."""
         state, has_chunks = self._engine.state, False
         try:
             async with self._runner(self._engine.build_planning_job(run, expansion, self._clock.now())) as chunks:

@@ -46,7 +46,7 @@ _EMPTY_ALLOCATION = LimitAllocation()
 
 
 class LimitAllocator:
-    """Keeps one scheduler's limit allocations up to date while it leads shards."""
+    """Background tasks that obtain this scheduler's share of each concurrency limit, and its rate limit tokens."""
 
     def __init__(
         self, engine: SchedulerEngine, store: Store, epochs: Mapping[int, int], on_change: Callable[[], object]
@@ -60,7 +60,7 @@ class LimitAllocator:
         self._requested.set()
 
     async def run(self) -> None:
-        """Rebalance the allocations until cancelled."""
+        """Keep adjusting this scheduler's share of each concurrency limit to its demand, until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_REBALANCE_INTERVAL_S):
@@ -88,7 +88,10 @@ class LimitAllocator:
                     self._on_change()
 
     async def _rebalance(self) -> bool:
-        """Rebalance once, and return whether any allocation has a surplus to release once it is no longer in use."""
+        """Adjust this scheduler's shares of the concurrency limits once, and return whether any is still too large.
+
+        Such a share can shrink only after the tasks that use it have finished.
+        """
         state = self._engine.state
         if state.epochs != self._epochs or not state.limits.is_declared:
             return False  # The state is from the previous session or only partly loaded, so attempts may be missing.
@@ -142,7 +145,7 @@ def rebalance_allocations(
     tx: Transaction, scheduler: str, epochs: Mapping[int, int], requests: Mapping[str, tuple[LimitAllocation, int]],
     is_stale: Callable[[], bool] = lambda: False,
 ) -> dict[str, tuple[int, int]]:  # fmt: skip
-    """Grow or shrink a scheduler's allocations according to its requests.
+    """Grow or shrink a scheduler's stored share of each concurrency limit according to its requests.
 
     If `is_stale` returns True, the scheduler has reloaded its state since it built the requests. Nothing is changed in
     that case, because the new state declares its own allocations.

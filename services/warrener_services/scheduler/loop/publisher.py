@@ -55,7 +55,7 @@ class OutboxPublisher:
         self._taken_s = 0.0
 
     def take_confirmed(self, *, force: bool = False) -> list[str]:
-        """Return and clear the confirmed message IDs.
+        """Return and forget the IDs of the outbox messages that the broker has confirmed, for a tick to delete.
 
         Unless `force` is set, nothing is returned while the IDs are few and recent, so that not every tick pays for a
         delete.

@@ -176,7 +176,7 @@ class SchedulerService:
         self._has_reported_clock = True
 
     async def _serve_shards(self, epochs: Mapping[int, int]) -> None:
-        """Subscribe to reports and submissions, start the background jobs, and run ticks until the shards move."""
+        """Subscribe to the broker queues, start the background jobs, and run ticks until shards must be rebalanced."""
         wakeup = self._wakeup
         control_queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "heartbeat", "member", "wake")
         queues = [DEAD_LETTER_QUEUE, control_queue, *(get_report_queue(shard) for shard in sorted(epochs))]
@@ -217,7 +217,7 @@ class SchedulerService:
         allocator: LimitAllocator,
         wakeup: asyncio.Event,
     ) -> None:
-        """Run ticks until the shards move, and then flush the outbox so that the next leader sends no duplicates."""
+        """Run ticks until shards must be rebalanced, then flush the outbox so that no message is sent twice."""
         try:
             async with asyncio.timeout(None) as deadline, asyncio.TaskGroup() as tasks:
                 publisher = OutboxPublisher(self._broker, tasks, self._on_queue_lost, self._config.rng)
@@ -295,7 +295,11 @@ class SchedulerService:
         return await self._store.transact(load)
 
     async def _flush_outbox(self, unsent: Sequence[Message], publisher: OutboxPublisher) -> Sequence[Message]:
-        """Send the outbox messages left by a previous session in batches, and return the last batch unsent."""
+        """Send the outbox messages that were left unsent before the state was loaded, except for the last batch.
+
+        Returns:
+            The last batch, which the caller must send.
+        """
         while len(unsent) == OUTBOX_BATCH_SIZE:
             publisher.publish([_require_claim(message) for message in unsent], [])
             await publisher.wait_until_idle(self._rebalancing)

@@ -171,10 +171,11 @@ class _HeartbeatTracker(Generic[K]):
         self._seen: dict[K, tuple[object, float]] = {}
 
     def find_expired(self, heartbeats: Mapping[K, object], requested_s: float, read_s: float) -> set[K]:
-        """Record heartbeats that were read between `requested_s` and `read_s`, and return the keys that have expired.
+        """Record the current heartbeat counters, and return the keys whose counter has not changed for a whole lease.
 
-        A counter is known to be unchanged only from the end of the first read that returned its value to the start of
-        the latest read. Measuring it this way keeps a stall of this process from looking like a failure of the others.
+        The counters were read between `requested_s` and `read_s`. A counter is known to be unchanged only from the end
+        of the first read that returned its value to the start of the latest read. Measuring it this way keeps a stall
+        of this process from looking like a failure of the others.
         """
         known = self._seen
         self._seen = {

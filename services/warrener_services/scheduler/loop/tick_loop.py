@@ -49,7 +49,10 @@ _ROUND_TIMEOUT_S = 90.0
 
 @dataclass(frozen=True, slots=True)
 class _Round:
-    """A round in progress. `computed` is set when its tick is done, after which the next round may start."""
+    """A tick that is being computed or committed, with its messages.
+
+    `computed` is set when the tick has been computed, after which the next one may start.
+    """
 
     arrived: list[Delivery]
     submissions: list[Delivery]
@@ -63,7 +66,10 @@ class _Round:
 
 
 class TickLoop:
-    """Runs the rounds of one session. `wakeup` is set when an input buffer has messages or other work is due."""
+    """The scheduler's main loop, which runs a tick for each batch of messages, commits it and publishes its output.
+
+    Each such iteration is a *round*. `wakeup` is set when an input buffer has messages or other work is due.
+    """
 
     def __init__(
         self,
@@ -122,7 +128,7 @@ class TickLoop:
             await asyncio.gather(*(current.task for current in self._in_progress), return_exceptions=True)
 
     def _check_round_timeout(self) -> None:
-        """Raise `StoreUnavailableError` if a round is stuck for any reason, so that a new session starts."""
+        """Raise `StoreUnavailableError` if a tick or its commit is stuck, so that the scheduler reloads its state."""
         for current in self._in_progress:
             if not current.task.done() and asyncio.get_running_loop().time() - current.started_s > _ROUND_TIMEOUT_S:
                 raise StoreUnavailableError(
@@ -134,7 +140,7 @@ class TickLoop:
         return 1.0 if poll_at is None else max(0.0, (poll_at - self._clock.now()).total_seconds())
 
     async def _start_round(self) -> None:
-        """Start a round if there is work, and return when its tick has been computed."""
+        """Start a tick if there is work, and return once it has been computed, while its commit may continue."""
         now_s = asyncio.get_running_loop().time()
         if self._in_progress and not self._should_overlap(now_s):
             return  # The loop wakes again when the current round finishes.
@@ -221,9 +227,9 @@ class TickLoop:
     # ── Error handling ───────────────────────────────────────────────────────────────────────────────────────
 
     async def _finish(self, current: _Round) -> None:
-        """Wait for a round to finish.
+        """Wait until a tick is committed and its messages are acknowledged.
 
-        If it failed, also wait for the next round, and handle the messages of both again.
+        If it failed, also wait for the tick that was computed on top of it, and handle the messages of both again.
         """
         try:
             await current.task
@@ -285,7 +291,10 @@ class TickLoop:
         return culprit is not None
 
     async def _handle_individually(self, delivery: Delivery) -> None:
-        """Try one message up to three times, and then dead-letter it. A hint is dropped after its first failure."""
+        """Try to handle one message up to three times, and then dead-letter it.
+
+        A message that is safe to lose, such as a heartbeat, is instead dropped after its first failure.
+        """
         if delivery.kind in HINT_KINDS:
             if reason := await self._try_message(delivery):
                 self._engine.state.count_ignored("control message that failed")

@@ -85,12 +85,16 @@ class ScheduleEvaluator:
         return self._unread_count + len(self._waiting)
 
     def _expects_newer(self, due_at: datetime | None) -> bool:
-        """Return whether the next tick will queue occurrences that must start before the waiting ones."""
+        """Return whether waiting occurrences must not start yet, because newer ones are due and go first."""
         has_capacity = self._queued_count < (self._schedule.max_waiting or MAX_WAITING_OCCURRENCES)
         return self._newest_first and due_at == self._now and has_capacity
 
     def _apply_schedule_change(self) -> None:
-        """Move the cursor to the time when the timetable changed, keeping an old occurrence that is still on time."""
+        """Switch a schedule to its newly deployed timetable, by moving its cursor to the time of the deployment.
+
+        The next occurrence of the old timetable still runs if it was due by then and is not late. The others are
+        skipped.
+        """
         row, schedule = self._row, self._schedule
         if (logical_time := _find_superseded_time(row)) is not None:
             is_in_time = schedule.classify_lateness(row.name, logical_time, self._now) is None
@@ -102,7 +106,7 @@ class ScheduleEvaluator:
         row.cursor = row.deployed.since
 
     def _advance_cursor(self) -> datetime | None:
-        """Advance the cursor over the logical times that are due, and return when the next one is due."""
+        """Queue or skip an occurrence for each scheduled time that is due, and return when the next one is due."""
         row, schedule, remaining = self._row, self._schedule, MAX_PER_SCHEDULE
         while True:
             logical_time, excluded = schedule.timetable.get_next_entry(row.cursor)
@@ -316,7 +320,10 @@ def _list_next_times(batch: OccurrenceBatch, backfill: BackfillRow, schedule: Sc
 
 
 def _get_schedule_at(batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedule, logical_time: datetime) -> Schedule:
-    """Return the schedule with the timetable that contains a logical time, so that `previous` and `next` are right."""
+    """Return the schedule with the timetable version that contains a logical time, which may be an earlier version.
+
+    The template values `previous` and `next` are then correct for a backfilled run.
+    """
 
     def has_time(entry: Schedule) -> bool:
         return entry.timetable.with_bounds().seek(logical_time - EPSILON) == logical_time

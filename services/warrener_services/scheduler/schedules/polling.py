@@ -128,7 +128,10 @@ def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
 
 
 def _has_started(tick: Tick, run: RunRow) -> bool:
-    """Return whether any task of a run has started. A dispatched call may have, because it needs no claim."""
+    """Return whether any task of a run may have started.
+
+    A dispatched function call counts, because a worker can start it without telling the scheduler.
+    """
     if not run.tasks:
         return False
     dispatched = [row for row in tick.tasks.list_changed_in_run(run.id) if row.attempt]
@@ -153,7 +156,7 @@ def run_due_schedules(tick: Tick) -> bool:
 
 
 def request_schedule_refreshes(tick: Tick) -> None:
-    """Request a refresh of schedules whose runs have finished or need a slot, and set the timer for the next poll."""
+    """Request an evaluation of the schedules whose runs have finished or await admission, and set the poll timer."""
     state = tick.state
     ended = {run.origin_schedule for run in tick.runs.ended if run.origin is not None}
     if names := ended | tick.runs.schedules_to_refresh:

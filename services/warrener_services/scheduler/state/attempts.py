@@ -145,7 +145,10 @@ class Attempts:
             self.affinity_tasks.setdefault(row.run, {})[row.ref] = row
 
     def remove(self, row: TaskRow) -> bool:
-        """Undo `add`, and return whether the task was in flight. Its lease and progress remain until `end`."""
+        """Remove an in-flight task and free its capacity, and return whether it was in flight.
+
+        Its lease and progress remain until `end` is called.
+        """
         if self.in_flight.pop(row.ref, None) is None:
             return False
         self._count(row, -1)
@@ -162,7 +165,7 @@ class Attempts:
             self.progress.pop(task, None)
 
     def cap_stale_reports(self, reports: Iterable[StaleReportRow]) -> list[StaleReportRow]:
-        """Return the stale reports to store. The first few of each task are enough for diagnosis."""
+        """Return the late or invalid worker reports that should be stored: only the first few for each task."""
         found: list[StaleReportRow] = []
         for report in reports:
             ref = TaskRef(report.run, report.n)

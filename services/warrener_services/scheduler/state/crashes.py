@@ -24,7 +24,10 @@ ISOLATE_AFTER_SILENCES = 5
 
 @dataclass(slots=True)
 class Crashes:
-    """The evidence against each unfinished task. Crashes are stored in the database, but silences are not."""
+    """The worker crashes and missed heartbeats that each unfinished task may have caused.
+
+    Crashes are stored in the database, but missed heartbeats (`silences`) are not.
+    """
 
     by_task: dict[TaskRef, list[WorkerCrashRow]] = field(default_factory=dict)
     """The worker crashes that each task is suspected of causing. No list is empty."""
@@ -44,7 +47,7 @@ class Crashes:
         changes.crashes.append(crash)
 
     def revive(self, instance_id: InstanceId, changes: WorkerChanges) -> None:
-        """Delete the crashes of a worker instance that has sent another heartbeat, if it has any."""
+        """Delete the crashes recorded for a worker process, because it sent another heartbeat and so did not crash."""
         if instance_id not in self.instances:
             return
         self.instances.remove(instance_id)
@@ -57,7 +60,7 @@ class Crashes:
             changes.revived.append(instance_id)
 
     def forget(self, task: TaskRef) -> None:
-        """Drop the evidence against a task that has finished."""
+        """Drop the worker crashes and missed heartbeats that were recorded for a task, because it has finished."""
         self.by_task.pop(task, None)
         self.silences.pop(task, None)
 
@@ -82,7 +85,10 @@ class Crashes:
         return len(self.silences.get(row.ref, ())) >= ISOLATE_AFTER_SILENCES or self.is_isolated_retry(row)
 
     def is_isolated_retry(self, row: TaskRow) -> bool:
-        """Return whether a function call has crashed so many workers that an isolated retry decides if it is poison."""
+        """Return whether a function call has crashed so many workers that it now runs in a process of its own.
+
+        If that process dies too, the call fails permanently.
+        """
         return row.kind == TaskKind.CALL and self.count_instances(row.ref) >= POISON_CRASH_COUNT
 
     def _add(self, crash: WorkerCrashRow) -> None:

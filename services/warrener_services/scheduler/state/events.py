@@ -29,7 +29,9 @@ class EventState:
     probed: dict[str, datetime | None] = field(default_factory=dict)
     probe_requested: dict[str, datetime | None] = field(default_factory=dict)
     probing_attempts: dict[AttemptRef, str] = field(default_factory=dict)
-    """The running attempts that keep retrying an unreachable target, with its circuit, which then needs no other probe.
+    """The running attempts that keep retrying an unreachable target, each with the name of the target's circuit.
+
+    No other task needs to be dispatched to test such a target.
     """
     subscriptions: Sequence[tuple[str, str, EventFilter]] = ()
     read_at: datetime | None = None

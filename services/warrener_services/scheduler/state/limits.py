@@ -47,12 +47,15 @@ class LimitDemand(NamedTuple):
 
     @property
     def can_starve(self) -> bool:
-        """Whether a task needs more at one time than a single finishing task releases."""
+        """Whether these tasks could be overtaken forever, because each needs more than one finishing task releases."""
         return self.is_heavy or sum(use.units for use in self.uses) > 1
 
 
 class _OverdueQueue(NamedTuple):
-    """A ready queue that was overtaken for too long. Tasks up to its `priority` must leave `units` of a limit free."""
+    """A ready queue whose tasks have been overtaken for too long while waiting for a concurrency limit.
+
+    Other tasks with at most its `priority` must leave `units` of that limit free.
+    """
 
     ready_queue: SchedulingKey
     units: int
@@ -73,7 +76,8 @@ class LimitAllocations:
     """One scheduler's allocation and usage of each limit, by name. `LimitAllocator` supplies allocations and tokens."""
 
     maximums: Mapping[str, int] = field(default_factory=dict)
-    """The configured maximum of each limit, including wildcard limits, less any holds."""
+    """The configured maximum of each limit, including wildcard limits, less the units that users hold manually.
+    """
     rates: Mapping[str, StartRate | None] = field(default_factory=dict)
     polled_at: datetime | None = None
     caps: dict[str, int] = field(default_factory=dict)
@@ -94,7 +98,7 @@ class LimitAllocations:
     """Whether a rebalance is needed, because a larger allocation would let tasks start or a maximum has changed."""
 
     def load(self, tx: Transaction, scheduler: str, shards: Collection[int], in_flight: Iterable[TaskRow]) -> None:
-        """Count what the tasks of these shards use, and set the scheduler's stored allocations to exactly that.
+        """Count the limit units that the tasks of these shards use, and store them as the scheduler's allocations.
 
         The usage of a shard that the scheduler has lost is released, unless that shard has no leader yet.
         """
@@ -121,7 +125,7 @@ class LimitAllocations:
         self.caps = {name: self.used[name] for name, size in sizes.items() if size}
 
     def refresh(self, tx: Transaction) -> Sequence[LimitHoldRow]:
-        """Reload the configured limits from the database, and return the holds on them."""
+        """Reload the limits' maximums and rates from the database, and return the holds that reduce those maximums."""
         rows, holds = tx.limits.list_all(), tx.limits.list_holds()
         self.set_maximums(subtract_holds(rows, holds))
         self.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
@@ -134,20 +138,20 @@ class LimitAllocations:
             self.caps = {name: min(cap, get_limit_maximum(name, maximums) or 0) for name, cap in self.caps.items()}
 
     def set_caps(self, caps: dict[str, int]) -> bool:
-        """Apply the result of a rebalance, and return whether any allocation has grown."""
+        """Set how much of each concurrency limit this scheduler may use, and return whether any amount has grown."""
         grown = [(BLOCKED_BY_LIMIT, name) for name, cap in caps.items() if cap > self.caps.get(name, 0)]
         self.caps = caps
         self.relaxed_conditions.extend(grown)
         return bool(grown)
 
     def add_tokens(self, drawn: Mapping[str, DrawnTokens]) -> bool:
-        """Store newly drawn tokens, and return whether there is at least one."""
+        """Store the rate limit tokens just drawn from the database, and return whether there is at least one."""
         self.tokens.update(drawn)
         self.relaxed_conditions.extend((BLOCKED_BY_RATE, name) for name, entry in drawn.items() if entry.remaining)
         return any(entry.remaining for entry in drawn.values())
 
     def count(self, limits: str, attempts: int) -> None:
-        """Add the usage of some attempts with these limits. A negative number releases it."""
+        """Add the concurrency limit units that `attempts` attempts use to the totals. A negative number subtracts."""
         for name, units, keep in parse_limit_uses(limits):
             if keep == KEEP_FOR_ATTEMPT:
                 self._add_usage(name, units * attempts)
@@ -157,7 +161,7 @@ class LimitAllocations:
         self._add_usage(limit.name, limit.units)
 
     def acquire(self, row: TaskRow, ready_queue: SchedulingKey, now: datetime, changes: LimitChanges) -> None:
-        """Spend the rate tokens of a task that is about to be dispatched, and acquire the limits that it retains."""
+        """Spend the rate tokens of a task that is being dispatched, and take the limits it keeps across attempts."""
         self.record_start(row, ready_queue, now)
         for use in self.list_needed(row):
             if use.keep != KEEP_FOR_ATTEMPT:
@@ -166,7 +170,7 @@ class LimitAllocations:
                 changes.retained.append(limit)
 
     def release(self, finished: Iterable[TaskRow], changes: LimitChanges) -> None:
-        """Release the limits that finished tasks retain, unless the tasks have been reopened."""
+        """Release the limit units finished tasks kept across their attempts, unless the tasks have been reopened."""
         for row in finished if self.retained else ():
             if row.finished_at is not None:
                 for name, units in self.retained.pop(row.ref, {}).items():
@@ -174,14 +178,17 @@ class LimitAllocations:
                     changes.released.append((row.run, row.n, name))
 
     def list_needed(self, row: TaskRow) -> Sequence[LimitUse]:
-        """Return the limits that a task needs, except those that it already retains."""
+        """Return the limits that a task needs to start, except those that it still holds from an earlier attempt."""
         uses = parse_limit_uses(row.limits)
         if not self.retained:
             return uses
         return [use for use in uses if use.keep == KEEP_FOR_ATTEMPT or use.name not in self.retained.get(row.ref, ())]
 
     def retains_any(self, row: TaskRow) -> bool:
-        """Return whether a task retains a limit. Such a task never yields to others, which may be waiting for it."""
+        """Return whether a task still holds a limit from an earlier attempt.
+
+        Such a task never has to let other tasks go first, because they may be waiting for that limit.
+        """
         return bool(self.retained) and row.ref in self.retained
 
     def find_blocking_condition(
@@ -242,9 +249,10 @@ class LimitAllocations:
         has_worker: Callable[[SchedulingKey], bool],
         passed_since: datetime,
     ) -> None:
-        """Drop the demands of ready queues that are no longer waiting, and find the queues that are overdue.
+        """Set limit units aside for the ready queues that other tasks have been overtaking for too long.
 
-        Capacity is set aside for an overdue queue in all of its limits or in none.
+        Units are set aside in all of a queue's limits or in none. The recorded demand of queues that are no longer
+        waiting is dropped.
         """
         self.demands = {ready_queue: demand for ready_queue, demand in self.demands.items() if waits(ready_queue)}
         wanted = {use.name for demand in self.demands.values() for use in demand.uses}
@@ -260,7 +268,10 @@ class LimitAllocations:
                 }
 
     def _is_overtaken(self, demand: LimitDemand) -> bool:
-        """Return whether others keep taking a queue's limits, as opposed to a missing token or one long holder."""
+        """Return whether a ready queue is starving because other tasks keep taking the limit units that it waits for.
+
+        It is not if it only lacks a rate token, or waits for one long-running task.
+        """
         if not demand.can_starve or demand.condition[0] == BLOCKED_BY_RATE:
             return False
         passed = {
@@ -289,7 +300,10 @@ class LimitAllocations:
         return min(remaining, default=MAX_LIMIT_VALUE)
 
     def build_requests(self) -> dict[str, tuple[LimitAllocation, int]]:
-        """Return, for each limit that is used or needed, this scheduler's request and the most that it may be using."""
+        """Return this scheduler's usage and demand for each concurrency limit, and the most units it may be using.
+
+        These are the inputs for dividing the limits among the schedulers.
+        """
         wanted, max_units = Counter[str](), Counter[str]()
         for demand in list(self.demands.values()):
             for name, units, _ in demand.uses:

@@ -30,7 +30,10 @@ class MapItemTemplate:
 
 @dataclass(slots=True)
 class ActiveMap:
-    """An open map. `items` is the loaded part of its item list, starting at index `items_offset`."""
+    """The in-memory state of a map (a `for_each` task) that has started but not finished.
+
+    `items` is the loaded part of its item list, starting at index `items_offset`.
+    """
 
     row: MapRow
     policy: MapPolicy = field(default_factory=MapPolicy)
@@ -62,22 +65,22 @@ class ActiveMaps:
         return self._known.get(ref)
 
     def add(self, active_map: ActiveMap) -> None:
-        """Add a map and mark it as pending."""
+        """Add a map, and queue it to be checked for items that can start."""
         self._known[active_map.row.ref] = active_map
         self._waiting[active_map.row.ref] = None
 
     def mark_pending(self, ref: TaskRef) -> None:
-        """Mark a map as pending, so that it soon starts more items or finishes."""
+        """Queue a map to be checked, so that it soon starts more items or finishes."""
         if ref in self._known:
             self._waiting[ref] = None
 
     def mark_pending_first(self, refs: list[TaskRef]) -> None:
-        """Move postponed maps to the front of the pending queue."""
+        """Move postponed maps to the front of the queue of maps to check."""
         if refs:
             self._waiting = dict.fromkeys(refs) | self._waiting
 
     def mark_all_pending(self, run: RunId | None = None) -> None:
-        """Mark all maps as pending, or only those of one run."""
+        """Queue all maps, or only those of one run, to be checked for items that can start."""
         self._waiting.update((ref, None) for ref in self._known if run in (None, ref.run))
 
     def invalidate_templates(self, run: RunId) -> None:
@@ -88,7 +91,7 @@ class ActiveMaps:
                 self._waiting[ref] = None
 
     def pop_pending(self) -> ActiveMap | None:
-        """Remove and return the next pending map, or None if there is none."""
+        """Remove and return the next map to check for items that can start, or None if there is none."""
         while self._waiting:
             ref = next(iter(self._waiting))
             del self._waiting[ref]

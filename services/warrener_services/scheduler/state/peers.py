@@ -37,7 +37,7 @@ _LONG_AGO = timedelta.max
 
 @dataclass(slots=True)
 class PeerSchedulers:
-    """The latest demand of the other schedulers, and the demand that this scheduler last published."""
+    """The latest demand for slots that each other scheduler has published, and this scheduler's own."""
 
     name: str = ""
     """The name of this scheduler."""
@@ -71,7 +71,7 @@ class PeerSchedulers:
             self._used_at = None
 
     def record_delivery(self, now: datetime) -> None:
-        """Record that the broker has delivered a demand or a heartbeat."""
+        """Record that the broker is working, because it has delivered a demand message or a heartbeat."""
         since, self._unanswered_since = self._unanswered_since, None
         # The gap is too long to be explained by a single lost message.
         if since is not None and now - since >= ECHO_TIMEOUT:
@@ -103,7 +103,7 @@ class PeerSchedulers:
         return self._compute_shares(task_queue, slots, own, now, weight)[self.name]
 
     def get_reserve_allocations(self, task_queue: TaskQueue, slots: int, now: datetime) -> dict[str, ReserveAllocation]:
-        """Return each scheduler's allocation of the unreserved slots.
+        """Return each scheduler's share and use of the slots of a task queue that are not reserved for a task class.
 
         Only published demands are used, so that all schedulers compute the same result.
         """
@@ -166,7 +166,10 @@ class PeerSchedulers:
         return self._published.get(task_queue, _NO_DEMAND).total
 
     def get_propagated_demand(self, task_queue: TaskQueue, now: datetime) -> int:
-        """Return the latest demand for a task queue that has had time to reach the other schedulers."""
+        """Return this scheduler's demand for a task queue's slots as the other schedulers know it by now.
+
+        A demand that was published only a moment ago may not have reached them, so the previous one is used then.
+        """
         has_arrived = self.get_time_since_publish(now) >= MIN_PUBLISH_INTERVAL
         return (self._published if has_arrived else self._previously_published).get(task_queue, _NO_DEMAND).total
 

@@ -65,11 +65,11 @@ class ReadyWindow:
 
     @property
     def needs_refill(self) -> bool:
-        """Whether the window must be refilled, because it is stale or running low."""
+        """Whether tasks must be loaded from the database, because few are left in memory or their order has changed."""
         return self._stale or (self._spilled and len(self._rows) <= self.capacity // 4)
 
     def mark_stale(self) -> None:
-        """Mark the window for reloading, because the order of its rows has changed in the database."""
+        """Mark the tasks in memory for reloading, because their order has changed in the database."""
         self._stale, self.shards = True, None
 
     def push(self, row: TaskRow) -> Sequence[TaskRow]:
@@ -88,7 +88,7 @@ class ReadyWindow:
         return []
 
     def refill(self, rows: Sequence[TaskRow], limit: int) -> Sequence[TaskRow]:
-        """Replace the contents with the result of a query for `limit` rows, and return the rows that were evicted."""
+        """Replace the tasks in memory with the result of a query for `limit` rows, and return those dropped."""
         new = {row.ref for row in rows}
         evicted = [row for ref, (_, _, row) in self._rows.items() if ref not in new]
         self._spilled, self._stale = len(rows) >= limit, False
@@ -107,16 +107,16 @@ class ReadyWindow:
 
     @property
     def oldest(self) -> TaskRow | None:
-        """The row that has been in the window for the longest time."""
+        """The ready task that has been in memory for the longest time."""
         return next(iter(self), None)
 
     @property
     def sort_key(self) -> TaskSortKey | None:
-        """The sort key of the first row. For an empty window, this is the lower bound for the rows in the database."""
+        """The sort key of the first task. If no task is in memory, it is a lower bound for those in the database."""
         return self._spill_boundary if self.first is None else self._heap[0][0]
 
     def widen(self) -> None:
-        """Increase the capacity, because the window ran empty while workers could have taken more tasks."""
+        """Keep more tasks in memory from now on, because they ran out while workers could have taken more."""
         self.capacity = min(WINDOW_CAPACITY, 4 * self.capacity)
 
     def put_back(self, rows: Iterable[TaskRow]) -> None:
@@ -169,29 +169,38 @@ class FairShareClock:
     virtual_time: float = 0.0
 
     def start(self, key: str, slot_s: float, weights: Mapping[str, float]) -> None:
-        """Charge a share key in advance for the expected usage of a task."""
+        """Charge an owner or a project in advance for the expected slot-seconds of a task that is starting."""
         expected = self.expected.get(key, 0.0)
         self.virtual_time = max(self.virtual_time, self.tags.get(key, 0.0) - expected / get_share_weight(key, weights))
         self.expected[key] = expected + slot_s
         self.charge(key, slot_s, weights)
 
     def end(self, key: str, slot_s: float) -> None:
-        """Record that a task with this advance charge has finished."""
+        """Remove a finished task's `slot_s` from the usage that was charged in advance to its owner or project."""
         if (remaining := self.expected.pop(key, 0.0) - slot_s) > _EPSILON:
             self.expected[key] = remaining
 
     def charge(self, key: str, slot_s: float, weights: Mapping[str, float]) -> None:
-        """Charge a share key. A negative amount corrects an earlier charge."""
+        """Add slot-seconds to the fair-share usage of an owner or a project.
+
+        A negative amount corrects an earlier charge.
+        """
         self.tags[key] = max(0.0, self.tags.get(key, 0.0) + slot_s / get_share_weight(key, weights))
 
     def reactivate(self, key: str, min_tag: float | None) -> None:
-        """Raise the tag of an idle share key, so that it gains no credit. `min_tag` is the lowest waiting tag."""
+        """Raise the recorded usage of an owner or a project that was idle, so that being idle earns it no credit.
+
+        `min_tag` is the lowest weighted usage among those that have waiting tasks.
+        """
         self.tags[key] = max(
             self.tags.get(key, 0.0), self.virtual_time if min_tag is None else min(min_tag, self.virtual_time)
         )
 
     def decay(self, factor: float, waiting: Container[str]) -> None:
-        """Multiply all tags by `factor`, and drop the idle keys whose tags `reactivate` would raise anyway."""
+        """Multiply all recorded fair-share usage by `factor`, and forget the idle owners or projects with little usage.
+
+        Their usage would be raised by `reactivate` anyway.
+        """
         min_tag = max(self.virtual_time, _EPSILON)
         self.tags = {key: tag * factor for key, tag in self.tags.items() if tag > min_tag or key in waiting}
         self.virtual_time *= factor
@@ -209,9 +218,9 @@ class ReadyQueue:
     window: ReadyWindow
     band: PriorityBand | None = None
     woken_from: PriorityBand | None = None
-    """The blocked band that this queue was woken from.
+    """The band of blocked queues that this queue was in before it was woken.
 
-    Unless it is blocked there again, the band's next queue is woken.
+    Unless this queue is blocked there again, the band's next queue is woken too.
     """
     skipped: list[TaskRow] = field(default_factory=list)
     """The tasks that the current dispatch pass has skipped in order to examine later ones."""
@@ -282,7 +291,10 @@ class PriorityBand:
         self.reposition(ready_queue.share_key)
 
     def reposition(self, key: str) -> None:
-        """Update the position of a share key's queues. This must be called when the key's tag has decreased."""
+        """Re-sort the ready queues of an owner or a project.
+
+        This must be called when its fair-share usage has decreased.
+        """
         if key in self._queues:
             sort_key = self._queues[key].peek()[0]
             self._keys.put(key, (sort_key[0], self._share_clock.tags.get(key, 0.0), sort_key))

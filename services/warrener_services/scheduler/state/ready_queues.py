@@ -47,7 +47,7 @@ BLOCKED_BY_RESERVE = "reserve"
 
 _TOTAL_WINDOW_ROWS = 20_000
 _MIN_WINDOW_ROWS = 32
-"""A new window gets an equal share of `_TOTAL_WINDOW_ROWS`, but at least `_MIN_WINDOW_ROWS`."""
+"""A new ready queue keeps an equal share of `_TOTAL_WINDOW_ROWS` tasks in memory, but at least `_MIN_WINDOW_ROWS`."""
 _MAX_DEMAND_QUEUES = 200
 """The maximum number of ready queues that are counted when a task queue's demand is computed."""
 _SOLO_SAVE_INTERVAL = timedelta(seconds=10)
@@ -90,7 +90,7 @@ class FairShareUsage:
     decayed_at: datetime | None = None
 
     def charge_start(self, row: TaskRow, key: str, expected_s: float) -> None:
-        """Charge the expected run time of an attempt when it starts, up to one half-life."""
+        """Charge a starting attempt's expected run time, capped at one half-life, to its owner's or project's usage."""
         share_clock = self.groups[row.task_queue].share_clock
         seconds = max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S)
         share_clock.start(key, seconds * row.slots, self.weights)
@@ -98,7 +98,7 @@ class FairShareUsage:
         self.in_flight[row.ref] = key, seconds
 
     def charge_end(self, row: TaskRow, duration: timedelta) -> None:
-        """Correct the charge for an attempt with its actual run time."""
+        """Correct the fair-share usage charged when an attempt started, now that its actual run time is known."""
         key, charged_s = self.in_flight.pop(row.ref, ("", 0.0))
         if not key:
             return
@@ -176,12 +176,12 @@ class ReadyQueues:
         return self._all.get(key)
 
     def load(self, tx: Transaction, shards: Collection[int]) -> None:
-        """Create the ready queues that have tasks in these shards. Their windows are empty until they are refilled."""
+        """Create the ready queues that have tasks in these shards. The tasks are loaded later, by `refill`."""
         for key in tx.tasks.list_ready_queues(shards):
             self.edit_window(key, spilled=True)
 
     def add(self, row: TaskRow) -> None:
-        """Add a ready task to its queue. If the window is full, the task or others stay only in the database."""
+        """Add a ready task to its queue. If the queue has too many in memory, the last stay only in the database."""
         self.rows[row.ref] = row
         for spilled in self.edit_window(row.scheduling_key).push(row):
             self.rows.pop(spilled.ref, None)
@@ -192,7 +192,7 @@ class ReadyQueues:
             self.edit_window(row.scheduling_key).discard(row.ref)
 
     def refill(self, key: SchedulingKey, stored: Sequence[TaskRow], limit: int) -> None:
-        """Replace a window's contents with the result of a query for `limit` rows.
+        """Replace the in-memory tasks of a ready queue with the result of a query for `limit` rows.
 
         A task that is already in memory keeps its object, and takes only its aged priority level from the database.
         """
@@ -231,7 +231,7 @@ class ReadyQueues:
             self._sort_again(self.shared_by)
 
     def edit_window(self, key: SchedulingKey, *, spilled: bool = False) -> ReadyWindow:
-        """Return a ready queue's window for modification, and create the queue if necessary.
+        """Return the in-memory tasks of a ready queue for modification, and create the queue if necessary.
 
         Set `spilled` if a newly created queue may already have rows in the database.
         """
@@ -240,13 +240,13 @@ class ReadyQueues:
         return ready_queue.window
 
     def list_heads(self, group: ReadyQueueGroup) -> list[tuple[QueueRank, ReadyQueue]]:
-        """Return the first ready queue of each unblocked band in a group, with its rank."""
+        """Return a task queue's first unblocked ready queue for each priority and task class, with its sort key."""
         while group.dirty:
             self._reposition(group, group.dirty.popitem()[0])
         return [band.peek() for band in group.bands.values() if band]
 
     def take_to_refill(self, limit: int) -> list[ReadyQueue]:
-        """Return up to `limit` ready queues that need a refill, and remove them from the refill list."""
+        """Remove and return up to `limit` of the ready queues that must load more tasks from the database."""
         for group in self.groups.values():
             self._to_refill.update(
                 (ready_queue, None) for ready_queue in group.dirty if ready_queue.window.needs_refill
@@ -257,7 +257,7 @@ class ReadyQueues:
         return [ready_queue for ready_queue in found if ready_queue.window.needs_refill]
 
     def block(self, ready_queue: ReadyQueue, condition: BlockCondition, block_key: Hashable = None) -> None:
-        """Block a ready queue on a condition.
+        """Exclude a ready queue from dispatching until `wake` is called for the condition that blocks its first task.
 
         Queues with the same priority, class and `block_key` are assumed to be blocked for the same reason.
         """
@@ -296,7 +296,10 @@ class ReadyQueues:
             self.wake(condition)
 
     def wake_unmatched(self, now: datetime) -> bool:
-        """Wake the ready queues that matched no worker. Return False if they are too many to wake again yet."""
+        """Unblock the ready queues whose tasks matched no worker, so that they are tried again. Return whether it did.
+
+        If there are many such queues, this is rate limited.
+        """
         if self._matched is not None and abs(now - self._matched[0]) < self._matched[1]:
             return False
         band_count = sum(

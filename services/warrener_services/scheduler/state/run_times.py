@@ -40,7 +40,7 @@ MAX_TASKS = 50_000
 _SMOOTHING = 0.2
 """The weight of the latest run time in the moving average. The last ten run times make up about 90 % of it."""
 _CHANGE_THRESHOLD = 0.1
-"""The relative change in the moving average at which `settled_s` is updated."""
+"""The relative change in the moving average at which the run time used for scheduling (`settled_s`) is updated."""
 
 
 @dataclass(slots=True)

@@ -55,7 +55,7 @@ class PlanChunk:
 
 @dataclass(frozen=True, slots=True)
 class RejectedPlan:
-    """Sent instead of the first chunk if the run cannot be planned."""
+    """The reason why a large run cannot be planned. Background planning returns it instead of the first chunk."""
 
     reason: str
 
@@ -87,7 +87,7 @@ class ChunkedExpansion:
 
 
 class RunCursors:
-    """Stores, for each run, the task number at which a batched operation continues."""
+    """Remembers, for each large run, at which task a cancel, pause or resume continues in the next tick."""
 
     def __init__(self) -> None:
         self._numbers: dict[RunId, int] = {}

@@ -114,7 +114,7 @@ class SchedulerState:
     # ── Loading ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def create_successor(self, epochs: Mapping[int, int], now: datetime) -> SchedulerState:
-        """Return an unloaded state for these shards, which shares the groups that do not depend on shards."""
+        """Return an empty state for these shards that keeps the parts independent of shards, such as the workers."""
         return SchedulerState(
             epochs=epochs,
             next_poll_at=now,
@@ -130,7 +130,7 @@ class SchedulerState:
         )
 
     def load(self, tx: Transaction, previous: SchedulerState, config: SchedulerConfig, now: datetime) -> None:
-        """Load each group of a state that `previous.create_successor` has returned."""
+        """Load the runs, tasks, limits and other data into a state made by `previous.create_successor`."""
         self.runs.load(tx, self.epochs)
         in_flight = self.filter_valid_tasks(tx.tasks.list_in_flight(self.epochs), now)
         self.attempts.load(in_flight, previous.attempts, config, now)
@@ -173,7 +173,10 @@ class SchedulerState:
                 self.limits.count(row.limits, 1)
 
     def untrack(self, row: TaskRow) -> None:
-        """Undo `track`. Call this before changing the row."""
+        """Remove a task from the ready queues, or from the in-flight attempts and limit usage.
+
+        Call this before changing it.
+        """
         if row.state is TaskState.READY:
             self.ready_queues.remove(row)
         elif self.attempts.remove(row) and row.scheduling_key.limits:
@@ -190,7 +193,10 @@ class SchedulerState:
         return found
 
     def quarantine_row(self, name: Hashable, fault: str, now: datetime, alert: Alert | None = None) -> None:
-        """Quarantine a row. A ready task leaves memory, because its row may be repaired in the database."""
+        """Ignore a corrupt database row for a while, and raise an alert.
+
+        A ready task is also dropped from memory, because its row may be repaired in the database.
+        """
         self.quarantine.add(name, fault, now, alert)
         if isinstance(name, TaskRef):
             self.ready_queues.rows.pop(name, None)
@@ -206,7 +212,10 @@ class SchedulerState:
         return shard in self.epochs
 
     def count_queue_slots(self, task_queue: TaskQueue, available: Iterable[WorkerRecord], now: datetime) -> int:
-        """Return a task queue's capacity: the slots of its available workers, plus the busy slots beyond those."""
+        """Return a task queue's capacity: the slots of its available workers, plus busy slots no longer usable.
+
+        For example, a drained worker's slots count until their tasks finish.
+        """
         excess = self.fleet.count_excess_slots(task_queue, self.attempts.used_slots, now)
         return sum([worker.slots for worker in available]) + excess
 

@@ -33,7 +33,7 @@ _INTEGER_TYPES = (int,) * 5
 
 
 class RowQuarantine:
-    """The rows that cannot be processed. Each is named by a key, such as a `TaskRef` or a run ID."""
+    """The corrupt database rows that the scheduler ignores for a while, by a key such as a `TaskRef` or run ID."""
 
     def __init__(self) -> None:
         self._until: dict[Hashable, datetime] = {}
@@ -50,11 +50,11 @@ class RowQuarantine:
         self._until[name] = now + ROW_QUARANTINE_TIME
 
     def holds(self, name: Hashable, now: datetime) -> bool:
-        """Return whether a row must be ignored now."""
+        """Return whether a corrupt database row is still quarantined, so that the scheduler must ignore it."""
         return name in self._until and now < self._until[name]
 
     def get_end(self, name: Hashable) -> datetime:
-        """Return when a quarantined row is tried again."""
+        """Return when a corrupt database row's quarantine ends, after which the scheduler tries it again."""
         return self._until[name]
 
     def remove(self, name: Hashable) -> None:

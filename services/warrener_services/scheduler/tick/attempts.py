@@ -21,7 +21,7 @@ class TickAttempts:
     rendered_specs: dict[tuple[TaskRef, int], str] = field(default_factory=dict)
     """The specs rendered in this tick, by task and attempt number."""
     boosted_priorities: dict[TaskRef, int] = field(default_factory=dict)
-    """For each task that the starvation guard chose, the priority of the tasks it overtakes, used for its message."""
+    """The raised message priority of each task that was dispatched out of order to keep its priority from starving."""
     of_dead_workers: dict[InstanceId, set[TaskRef]] = field(default_factory=dict)
     """The tasks that each crashed worker instance held."""
     runs_with_losses: set[RunId] = field(default_factory=set)

@@ -58,7 +58,7 @@ class _Step(NamedTuple):
 
 
 class CpuBudget:
-    """Measures and limits the CPU time that the steps of one tick use."""
+    """Measures and limits the CPU time each owner and workflow uses in one tick, so that none delays the others."""
 
     def __init__(self, usage: CpuUsage, clock: CpuClock, now: datetime, changes: ChangeSet) -> None:
         self._usage, self._clock, self._now, self._changes = usage, clock, now, changes
@@ -71,18 +71,22 @@ class CpuBudget:
         """When to retry the postponed work, or None if this tick has postponed nothing."""
 
     def next_phase(self) -> None:
-        """Start a new phase of the tick, in which each tier gets a fresh share of CPU time."""
+        """Start a new phase of the tick, in which each tier of owners and workflows gets a fresh share of CPU time."""
         self._by_tier = [0.0, 0.0, 0.0]
 
     def get_tier(self, work: Chargeable) -> int:
-        """Return 0 for the work of a quiet owner, 1 for a quiet workflow of a busy owner, and 2 for a busy workflow."""
+        """Return a tier from 0 to 2 for how much CPU time the owner and workflow of some work have recently used.
+
+        The tier is 0 if the owner has used little, 1 if the owner has used much but this workflow has not, and
+        otherwise 2.
+        """
         owner = work.owner or ""
         if owner not in self._usage.busy_owners:
             return 0
         return 2 if (owner, work.workflow) in self._usage.busy_workflows else 1
 
     def allows(self, work: Chargeable) -> bool:
-        """Return whether a step may start or, if called inside a step, continue. If not, set `retry_at`."""
+        """Return whether this tick has CPU time left for the owner and workflow of `work`. If not, set `retry_at`."""
         if (work.owner or "") in self._usage.paused_owners:
             self.retry_at = self.retry_at or self._now + _RETRY_PAUSED_AFTER
             return False
@@ -95,7 +99,10 @@ class CpuBudget:
 
     @contextmanager
     def step(self, work: Chargeable) -> Iterator[None]:
-        """Measure a step's CPU time, and interrupt template rendering at the limit. Steps can be nested."""
+        """Charge a block's CPU time to an owner and workflow, and interrupt template rendering at the CPU limit.
+
+        These blocks can be nested.
+        """
         outer, key = self._running, (work.owner or "", work.workflow)
         if outer is not None and outer.key == key:
             yield
@@ -111,7 +118,11 @@ class CpuBudget:
                     outer.limit.exempt(used_s)
 
     def get_exclusions(self, table: str) -> list[RunExclusion]:
-        """Return query filters that find the work of tiers 0 and 1 behind a backlog, or none if it is too soon."""
+        """Return query filters that skip the owners and workflows that have recently used much CPU time.
+
+        They find other work that is queued behind such a backlog in `table`. The list is empty if no owner is busy, or
+        if the table was searched a moment ago.
+        """
         usage = self._usage
         if not usage.busy_owners or self._now < usage.next_search_at.get(table, self._now):
             return []

@@ -41,7 +41,7 @@ _EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
 
 @dataclass(slots=True)
 class OutdatedGeneratedTasks:
-    """The reopened tasks of a run that had generated other tasks, which are about to be removed."""
+    """The tasks of a run that are being rerun and had generated other tasks. The generated tasks are to be removed."""
 
     generators: set[str] = field(default_factory=set)
     held_back: list[tuple[TaskRow, str | None, TaskRow]] = field(default_factory=list)
@@ -70,7 +70,7 @@ class TickRuns:
         self.ended: list[RunRow] = []
         """The runs that released their admission slots in this tick. They may have restarted since."""
         self.schedules_to_refresh: set[str] = set()
-        """The deployed workflows with a run that requests or releases a slot of its origin."""
+        """The deployed workflows to evaluate again, because one of their runs awaits admission or freed a slot."""
         self.decided_keys: set[str] = set()
         """The `concurrency` keys for which this tick has already decided admission."""
         self.expanded: set[RunId] = set()
@@ -197,12 +197,15 @@ class TickRuns:
             self._outbox.add_run_event(run)
 
     def queue(self, run: RunRow) -> None:
-        """Move a finished run back to `accepted`, and remember its final state."""
+        """Move a finished run back to `accepted` so that it can wait to restart, and remember its final state."""
         run.previous_state, run.previous_finished_at = run.state, run.finished_at
         self.transition(run, RunTransition.QUEUE)
 
     def unqueue(self, run: RunRow) -> None:
-        """Undo `queue`. The caller must reopen the run in this tick, or call `abandon_restart`."""
+        """Return a run that was waiting to restart to its previous final state.
+
+        The caller must reopen the run in this tick, or call `abandon_restart`.
+        """
         assert run.previous_state is not None
         run.state = apply_run_transition(run.state, _FINAL_TRANSITIONS[run.previous_state])
         run.finished_at = run.previous_finished_at or self._now

@@ -58,9 +58,9 @@ class TickTasks:
         return stored or [row for row in self.new.values() if row.run == run]
 
     def list_cancellable(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
-        """Return the cancellable tasks among `stored`, plus the run's ready, in-flight and new tasks that it may lack.
+        """Return a run's cancellable tasks: those in `stored`, plus any in memory that the query may have missed.
 
-        `limit` is the limit of the query that returned `stored`.
+        `stored` is the result of a database query for at most `limit` tasks.
         """
         rows = {row.ref: row for row in map(self.get_current, stored)}
         if run.tasks > limit:
@@ -109,7 +109,7 @@ class TickTasks:
             row.first_attempt = row.attempt + 1
 
     def cancel_in_finished_run(self, row: TaskRow) -> None:
-        """Cancel a task that an interrupted restart has reopened.
+        """Cancel a task that a half-written restart has reopened in a run that is still marked as finished.
 
         Unlike `Tick.transition`, this leaves the run's counts alone, because they still count the task as finished.
         """

@@ -16,7 +16,7 @@ from warrener_services.scheduler.tick.tasks import TickTasks
 
 
 class TickThrottles:
-    """Counts the active tasks of throttled runs, and records which tasks are held and which runs have new capacity."""
+    """Enforces `max_parallel` during a tick, by counting each run's active tasks and noting those that must wait."""
 
     def __init__(self, state: SchedulerState, tx: Transaction, runs: TickRuns, tasks: TickTasks) -> None:
         self._state, self._tx, self._runs, self._tasks = state, tx, runs, tasks
@@ -26,7 +26,7 @@ class TickThrottles:
         """The tasks that this tick has held back, which the database does not show as held yet."""
 
     def get(self, run: RunId) -> RunThrottle:
-        """Return a run's throttle, and count the run's active tasks on first use."""
+        """Return the `max_parallel` limits and active task counts of a run. The tasks are counted on first use."""
         throttle = self._state.runs.throttles.get(run)
         if throttle is None:
             row = self._runs.get_for_update(run)
@@ -80,7 +80,7 @@ class TickThrottles:
             run, throttle = throttle.parent, outer
 
     def _link_throttle(self, run: RunRow, throttle: RunThrottle) -> None:
-        """Link a newly created throttle to the throttles of its parent run and child runs."""
+        """Connect a run's new `max_parallel` counter to those of its parent run and child runs that share it."""
         parent = None if run.parent is None else self._runs.read_many({run.parent}).get(run.parent)
         if parent is not None and parent.finished_at is None and "" in parent.group_limits:
             throttle.parent = parent.id

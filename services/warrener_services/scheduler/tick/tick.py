@@ -84,7 +84,7 @@ class EstimatedCost:
 
 
 class Tick:
-    """One unit of work, which reads from a transaction, modifies the in-memory state, and collects the changes.
+    """One scheduling transaction, which reads the database, updates the in-memory state, and collects changes.
 
     All handlers take the tick as their first argument. Its groups, such as `tasks`, `runs` and `maps`, hold the
     uncommitted changes of one feature each. Its own methods are the operations that involve several groups.
@@ -392,7 +392,7 @@ class Tick:
     # ── Finalizing ───────────────────────────────────────────────────────────────────────────────────────────
 
     def finalize(self, sent: Sequence[str] = ()) -> ChangeSet:
-        """Finalize all groups, and return the changes to write. `sent` holds the IDs of confirmed outbox messages."""
+        """Finish the tick, and return the changes to write. `sent` holds the IDs of confirmed outbox messages."""
         changes = self.changes
         changes.epochs = self._collect_epochs()
         self.runs.finalize()

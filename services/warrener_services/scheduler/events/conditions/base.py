@@ -58,7 +58,10 @@ class SensorRequest(NamedTuple):
 
 @dataclass(slots=True)
 class SensorCache:
-    """The pending sensor checks for workers, and their latest results. If this is lost, the checks are repeated."""
+    """The file, URL and job checks that are waiting to be sent to workers, and their latest results.
+
+    If this cache is lost, the checks are repeated.
+    """
 
     requests: dict[str, SensorRequest] = field(default_factory=dict)
     results: dict[str, tuple[datetime, SensorResult]] = field(default_factory=dict)
@@ -66,7 +69,10 @@ class SensorCache:
 
 @dataclass(slots=True)
 class CheckContext:
-    """The context for one pass over the waits. It caches queries, because thousands of waits may need the same one."""
+    """The data shared by all wait condition checks in one transaction.
+
+    It caches query results, because thousands of waits may need the same query.
+    """
 
     journal: EventJournal
     sensors: SensorCache

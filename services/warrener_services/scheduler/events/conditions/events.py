@@ -38,7 +38,7 @@ _EVENT_COST, _CHARACTER_COST = 20_000, 50
 def check_events(
     check_context: CheckContext, wait: WaitRow, condition: EventCondition, taken: Container[int]
 ) -> ConditionResult:
-    """Scan the events after the wait's last offset.
+    """Check whether the events that a task waits for have arrived, reading the journal from where the last check ended.
 
     `taken` holds the offsets of the events that the conditions of the same wait have already consumed.
 
@@ -87,7 +87,7 @@ def check_events(
 def _read_next_entries(
     check_context: CheckContext, wait: WaitRow, condition: EventCondition, start_offset: int
 ) -> tuple[list[JournalEntryRow], int]:
-    """Return the next entries in offset order, and the offset up to which the list is complete.
+    """Return the next journal entries that an event condition must examine, and the offset that they are complete to.
 
     Entries after `start_offset` arrived during the wait, so they are included regardless of their timestamps.
     """
@@ -140,7 +140,7 @@ _PARTITION_COST = 30_000
 
 
 def check_partitions(check_context: CheckContext, wait: WaitRow, condition: DatasetCondition) -> ConditionResult:
-    """Check whether enough partitions have a usable version.
+    """Check whether enough of the data set partitions that a task waits for have a usable version.
 
     The runs that are expected to produce the missing partitions inherit the waiting task's priority.
     """

@@ -63,15 +63,15 @@ _Member = tuple[str, RunId | None]
 
 
 def get_time_key(logical: datetime | None) -> str:
-    """Return the interest key through which waits are notified about a run with this logical time."""
+    """Return a run's logical time as the key that notifies the tasks waiting for it, or "" if it has none."""
     return "" if logical is None else format_timestamp(logical)
 
 
 def check_run_window(check_context: CheckContext, wait: WaitRow, condition: RunsCondition) -> ConditionResult:
-    """Check the members of a run window.
+    """Check whether the runs that a task waits for, such as a workflow's runs in `TODAY-6..TODAY`, have succeeded.
 
     Raises:
-        TaskFailedError: With the cause `REJECTED`, if the window can never be satisfied.
+        TaskFailedError: With the cause `REJECTED`, if the condition can never be met.
     """
     progress = condition.progress
     found, progress.members = check_context.get_or_compute(
@@ -108,7 +108,10 @@ def _get_awaited_runs(check_context: CheckContext, run: str) -> set[str]:
 def _evaluate_window(
     journal: EventJournal, project: str, condition: RunsCondition
 ) -> tuple[ConditionResult, WindowMembers | None]:
-    """Return the result of a window, and its members unless they must be resolved again at the next check."""
+    """Evaluate a wait for a workflow's runs, and return the result and the runs or times that fall within its window.
+
+    The second value is None if those must be determined again at the next check.
+    """
     name, members = build_schedule_name(project, condition.workflow), condition.progress.members
     row = journal.tx.schedules.load([name]).get(name)
     if members is None or members.is_pending:
@@ -158,7 +161,7 @@ def _evaluate_window(
 
 
 def _was_rescheduled(row: ScheduleRow, texts: Sequence[str]) -> bool:
-    """Return whether a new deployment has moved an expected occurrence. The wait then follows the new times."""
+    """Return whether a new deployment has changed the schedule so that one of the awaited times is no longer in it."""
     if row.deployed.rule is None:
         return False
     timetable = load_schedule(row.deployed.rule).timetable.with_bounds()
@@ -207,7 +210,7 @@ def _resolve_members(
 def _resolve_last_runs(
     journal: EventJournal, name: str, window: TimeWindow, before: datetime, *, is_scheduled: bool
 ) -> WindowMembers:
-    """Resolve `LAST_RUN` or `LAST_SUCCESS`. All runs for one logical time of a schedule form one member."""
+    """Return the runs that a `LAST_RUN` or `LAST_SUCCESS` window refers to. Runs with one scheduled time count once."""
     states, count = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
     found: dict[object, TimedRun] = {}
     while len(found) < count:
@@ -228,7 +231,7 @@ def _resolve_last_runs(
 
 
 def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime, end: datetime) -> list[str]:
-    """Return the logical times in an interval: recorded ones, future ones, and those before the recorded history."""
+    """Return a schedule's times in an interval: recorded ones, future ones, and those before its recorded history."""
     timetable = load_schedule(row.deployed.rule or "").timetable
     span = row.name, start, end, _MAX_ROWS
     recorded = {
@@ -249,7 +252,7 @@ def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime
 def _get_run_states(
     journal: EventJournal, row: ScheduleRow | None, members: Sequence[RunId], runs: Mapping[RunId, TimedRun]
 ) -> dict[str, _Member]:
-    """Return the states of members that are runs. A later run with the same logical time replaces a failed one."""
+    """Return the state of each awaited run. A later run with the same logical time replaces a failed one."""
     member_states = {run: (_get_run_state(runs[run]) if run in runs else MemberState.PURGED, run) for run in members}
     failed = {
         item.time.isoformat(): item.run
@@ -264,7 +267,10 @@ def _get_run_states(
 
 
 def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[str]) -> dict[str, _Member]:
-    """Return the states of members that are logical times. A failure counts only if no further run is expected."""
+    """Return the state and the run of each awaited scheduled time.
+
+    A failed run counts only if no further run is expected for its time.
+    """
     times = [*map(datetime.fromisoformat, texts)]
     span = row.name, times[0], times[-1] + EPSILON, _MAX_ROWS
     backfills = journal.tx.schedules.list_open_backfills([row.name])
@@ -319,7 +325,10 @@ def _get_run_state(run: TimedRun) -> str:
 
 
 def _get_run_rank(run: TimedRun) -> tuple[bool, bool, datetime, str]:
-    """Rank the runs of one logical time. An unfinished run wins, and otherwise the last that was not cancelled."""
+    """Return a sort key that picks, as the maximum, the run that counts among several with the same logical time.
+
+    An unfinished run wins, and otherwise the last one that was not cancelled.
+    """
     return (
         _get_run_state(run) not in FINAL_RUN_STATES,
         run.state != RunState.CANCELLED,
@@ -354,7 +363,7 @@ def _get_state_without_run(
 
 
 def _decide_window(condition: RunsCondition, member_states: Mapping[str, _Member]) -> ConditionResult:
-    """Determine from the states of its members whether a window is satisfied, has failed or is still pending."""
+    """Decide from the states of the awaited runs whether the wait for them is met, has failed or is still pending."""
     outcomes: dict[str, str] = {
         RunState.SUCCEEDED: "met",
         RunState.FAILED: condition.failed,

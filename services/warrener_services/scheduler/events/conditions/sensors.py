@@ -44,9 +44,10 @@ _MIN_FAILURES_TO_BLOCK = 2
 def poll_sensor(
     check_context: CheckContext, wait: WaitRow, request: SensorRequest, interval: timedelta, progress: PollProgress
 ) -> tuple[SensorResult | None, ConditionResult]:
-    """Return a sensor result that the wait has not seen yet (or None), and the result to use if it keeps waiting.
+    """Return a worker's new result for a file, URL or job check, and request another check if one is due.
 
-    A new check is requested if one is due.
+    Returns:
+        The result, or None if the wait has already seen it, and the condition result to use if the task keeps waiting.
     """
     journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
     last = progress.seen_at
@@ -78,7 +79,7 @@ def poll_sensor(
 
 
 def _is_blocked_by_circuit(circuit: Circuit, progress: PollProgress, now: datetime) -> bool:
-    """Return whether a sensor check has to wait for a circuit.
+    """Return whether a file, URL or job check must be postponed because its target's circuit breaker is open.
 
     A single broken URL or job can open a circuit and use up all of its probes. Unless an operator opened it, a circuit
     therefore blocks only the waits whose own checks have failed recently.

@@ -29,11 +29,14 @@ from warrener.scheduling.wait_state import CacheOutcome
 from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
-"""The range of a follower's wait for an idle leader. The wait doubles each time the follower has itself handed over."""
+"""How long a task waits for another that should compute its cached result but is not running, before it takes over.
+
+The time starts at the minimum, and doubles each time that this task has itself had to hand the computation over.
+"""
 
 
 def check_cache(check_context: CheckContext, wait: WaitRow, condition: CacheCondition) -> ConditionResult:
-    """Return the cached result for a key, or wait for the key's leader, or become its leader."""
+    """Return a task's cached result, or make the task wait for another that computes it, or let it compute it."""
     journal, key, counted = check_context.journal, condition.key, condition.progress.counted or condition.counted
     result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
     if result is not None and result.output is None:
@@ -71,7 +74,7 @@ def check_cache(check_context: CheckContext, wait: WaitRow, condition: CacheCond
 def _follow_leader(
     check_context: CheckContext, wait: WaitRow, condition: CacheCondition, result: CacheEntryRow
 ) -> ConditionResult:
-    """Wait for the leader of a key, and request a handover if it has been idle for too long."""
+    """Keep a task waiting for the task that computes its cached result, and ask to take over if that one stays idle."""
     ref, now = TaskRef(result.run, result.n), check_context.journal.now
     _count_lookup(check_context, wait, condition, "waited")
     message = f"the result of {result.run}/{result.task}, which has the same cache key"
@@ -96,7 +99,10 @@ def _follow_leader(
 
 
 def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bool, str | None]:
-    """Return whether a leader is idle, and the queue that it waits in (None if something else is holding it up)."""
+    """Return whether the task chosen to compute a cache entry is idle, and a digest of the queue that it waits in.
+
+    The digest is None if something other than a queue is holding that task up.
+    """
     ref = TaskRef(result.run, result.n)
     leader = journal.tx.tasks.load([ref]).get(ref)
     if leader is None or leader.state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
@@ -121,7 +127,7 @@ def _request_handover(journal: EventJournal, result: CacheEntryRow) -> None:
 
 
 def _count_lookup(check_context: CheckContext, wait: WaitRow, condition: CacheCondition, outcome: CacheOutcome) -> None:
-    """Count a cache lookup under exactly one outcome, replacing its previous outcome if there is one."""
+    """Count a lookup in the cache statistics under one outcome, replacing the outcome that it had before."""
     stats = check_context.journal.cache_stats[wait.project]
     previous = condition.progress.counted or condition.counted
     stats.update({"lookups": 1} if previous is None else {previous: -1})

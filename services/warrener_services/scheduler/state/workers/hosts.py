@@ -39,7 +39,7 @@ _MAX_RESUMED = 1_000
 
 @dataclass(slots=True)
 class HostRestrictions:
-    """The suspensions and host quarantines as of the last poll."""
+    """The worker drains, task pauses and host quarantines in effect, as last read from the database."""
 
     suspensions: Suspensions = field(default_factory=Suspensions)
     quarantines: dict[str, HostQuarantine] = field(default_factory=dict)
@@ -54,13 +54,13 @@ class HostRestrictions:
     """The end times of recent pauses, from which start timeouts count again."""
 
     def set_suspensions(self, suspensions: Suspensions, now: datetime) -> None:
-        """Replace the suspensions, and record which pauses have ended."""
+        """Replace the known drains and pauses, and record which pauses have ended."""
         self.suspensions = suspensions
         before, self.pauses = self.pauses, frozenset(key for key in suspensions.active if key[0] not in WORKER_SCOPES)
         self.resumed = dict(list(self.resumed.items())[-_MAX_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
 
     def find_drain(self, worker: WorkerRecord) -> SuspensionRow | None:
-        """Return the suspension that applies to a worker through its name, host, site or target, if any."""
+        """Return the active drain that applies to a worker through its name, host, site or target, or None."""
         if not self.suspensions.active:
             return None
         return self.suspensions.find_active(list_worker_suspension_keys(worker.row))

@@ -109,7 +109,7 @@ DUPLICATE_EXPIRY = timedelta(minutes=1)
 
 @dataclass(slots=True)
 class DuplicateWorkerName:
-    """The instances that have recently sent heartbeats under the same worker name."""
+    """The worker processes (*instances*) that have recently sent heartbeats under the same worker name."""
 
     changed_at: datetime
     hosts: dict[InstanceId, str] = field(default_factory=dict)
@@ -121,7 +121,7 @@ class DuplicateWorkerName:
     _alternated_at: datetime | None = None
 
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> None:
-        """Record a heartbeat from a different instance than the previous heartbeat."""
+        """Record a heartbeat that comes from a different worker process than the previous heartbeat with this name."""
         self.changed_at, self.hosts[heartbeat.instance_id] = now, heartbeat.host
         before = self._sequences.get(heartbeat.instance_id)
         if (
@@ -132,7 +132,7 @@ class DuplicateWorkerName:
             self.alternations, self._alternated_at = self.alternations + 1, now
 
     def record_previous(self, known: WorkerRecord) -> None:
-        """Save the last sequence number of the instance that is about to be replaced."""
+        """Remember the host and heartbeat number of the worker process whose name another process has just used."""
         self._sequences[known.instance_id], self.hosts[known.instance_id] = known.seq, known.host
 
     def trim(self) -> None:
@@ -142,11 +142,14 @@ class DuplicateWorkerName:
             self._sequences.pop(instance_id, None)
 
     def mark_verified(self, instance_id: InstanceId) -> None:
-        """Record that an instance has proved that it holds a granted attempt."""
+        """Record that a worker process has proved, with a valid claim token, that it is running an attempt."""
         self._verified.add(instance_id)
 
     def outranks(self, known: InstanceId, other: InstanceId) -> bool:
-        """Return whether the duplicate is confirmed, and `known`, unlike `other`, has proved that it holds work."""
+        """Return whether the worker process `known` keeps its name against `other`, which uses the same name.
+
+        It does if both are confirmed to be alive, and only `known` has proved that it is running an attempt.
+        """
         return self.is_confirmed and known in self._verified and other not in self._verified
 
     @property
@@ -160,7 +163,7 @@ class DuplicateWorkerName:
 
     @property
     def superfluous(self) -> list[InstanceId]:
-        """The instances that must exit."""
+        """The worker processes that must exit, because an older process with the same name is running attempts."""
         return sorted(self.hosts.keys() - {self.first}) if self.is_confirmed and self.first in self._verified else []
 
 

@@ -88,7 +88,10 @@ class WorkerRegistry:
         return len(self._workers)
 
     def load(self, tx: Transaction, now: datetime) -> None:
-        """Reload what the database knows about workers. What heartbeats have told is kept, whatever the shards."""
+        """Reload the drains, pauses and lost-worker alerts from the database.
+
+        The workers known from heartbeats are kept.
+        """
         self.restrictions.set_suspensions(tx.suspensions.load(now), now)
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.WORKER_LOST], limit=_MAX_LOST_ALERTS))
         self.alerted_lost = {row.alert.subject for row in alerts if row.resolved_at is None}

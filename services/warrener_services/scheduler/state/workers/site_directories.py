@@ -49,17 +49,23 @@ class SiteDirectoryTracker:
         return min(directories) != min(known, default=directory)
 
     def get_location(self, site: str, directory_id: str) -> SiteLocation:
-        """Return the current location of a worker."""
+        """Return the location by which a worker is matched to tasks: its site, and its directory if not the oldest."""
         is_oldest = directory_id == min(self._seen.get(site, (directory_id,)))
         return SiteLocation(site) if is_oldest else build_stable_location(site, directory_id)
 
     def resolve_location(self, location: SiteLocation) -> SiteLocation:
-        """Convert a stable location to a current one."""
+        """Convert the location that a run is pinned to into the form by which workers are matched to tasks.
+
+        That form omits the directory if it is the site's oldest.
+        """
         is_oldest = self._get_oldest_id(location.site).endswith(location.directory)
         return SiteLocation(location.site) if is_oldest else location
 
     def get_stable_location(self, location: SiteLocation) -> SiteLocation:
-        """Convert a current location to a stable one. Its directory stays empty if no worker has reported any."""
+        """Convert a location into the form that a run is pinned to, which always names the directory.
+
+        The directory stays empty only if no worker has reported any.
+        """
         return build_stable_location(location.site, location.directory or self._get_oldest_id(location.site))
 
     def _get_oldest_id(self, site: str) -> str:
