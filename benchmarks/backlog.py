@@ -13,7 +13,7 @@ from random import Random
 
 import asyncpg
 
-from warrener.core.ids import RunId, RunKey, choose_shard, new_run_id
+from warrener.core.ids import RunId, RunIdempotencyKey, choose_shard, new_run_id
 from warrener.core.run_states import RunState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
@@ -55,7 +55,7 @@ async def insert_backlog(
 
 
 def _copy_run(model: RunRow, key: str, shards: int, now: datetime, rng: Random) -> RunRow:
-    shard = choose_shard(RunKey(model.owner, key), shards)
+    shard = choose_shard(RunIdempotencyKey(model.owner, key), shards)
     return replace(
         model, id=new_run_id(now, shard, rng), shard=shard, key=key, state=RunState.RUNNING, accepted_at=now,
         unfinished=model.tasks, finished_at=None,

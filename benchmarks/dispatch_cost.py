@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from warrener.db.base import Transaction
 from warrener.db.store import open_store
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
-from warrener.messages.signing import ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
+from warrener.messages.signing import ClaimTokenKey, DispatchSigner, SchedulerKeys, SubmissionSigningKey
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.dispatch import dispatcher
@@ -46,7 +46,9 @@ def _make_constraints(n: int) -> dict[str, Any]:
 
 def _time_dispatch_us(fields: Callable[[int], dict[str, Any]], tx: Transaction) -> float:
     """Return the dispatch time per task in microseconds, or 0 if this commit does not support the task's fields."""
-    keys = SchedulerKeys(SubmitKey(b"submit"), ClaimKey(b"claims"), DispatchSigner(Ed25519PrivateKey.generate()))
+    keys = SchedulerKeys(
+        SubmissionSigningKey(b"submit"), ClaimTokenKey(b"claims"), DispatchSigner(Ed25519PrivateKey.generate())
+    )
     config = SchedulerConfig(keys, 1, timedelta(seconds=30), timedelta(seconds=60), Random(1))
     state, now = SchedulerState(epochs={0: 1}), datetime.now(UTC)
     tasks = {f"t{n}": {"call": {"function": "bench.noop"}, **fields(n)} for n in range(_TASKS)}

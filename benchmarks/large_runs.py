@@ -17,11 +17,11 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import RunSubmission
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row, build_run_row
+from warrener.workflow.planning.run_admission import build_definition_row, build_run_row
 
 _TIMEOUT_S = 300
 _POLL_INTERVAL_S = 0.3
@@ -102,7 +102,7 @@ async def _run_operations(
     for action, run_states, is_done in steps:
         started_s = time.monotonic()
         command = NewRunCommand(run.id, action, await installation.store.now())
-        await installation.store.transact(methodcaller("write", ChangeSet(commands=CommandChanges(new=[command]))))
+        await installation.store.transact(methodcaller("write", ChangeSet(commands=RunCommandChanges(new=[command]))))
         await _wait_for_state(installation, run.id, run_states, is_done)
         yield action, started_s, time.monotonic()
 

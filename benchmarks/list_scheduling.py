@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Sequence
 
-from warrener.scheduling.graph import compute_upward_ranks
+from warrener.scheduling.critical_paths import compute_upward_ranks
 
 
 def simulate_list_scheduling_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], slots: int) -> float:

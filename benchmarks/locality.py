@@ -17,11 +17,11 @@ from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple
 
-from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks
-from warrener.scheduling.placement.capacity import FreeCapacity, PlacementCostTable, get_locality_wait_s
+from warrener.scheduling.critical_paths import build_successor_lists, compute_upward_ranks
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode
+from warrener.scheduling.placement.greedy_placement import FreeCapacity, PlacementCostTable, get_locality_wait_s
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.placement.strategies import TaskGroup, place_greedily
+from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_greedily
 from warrener_plugins.mincost.strategy import improve_placement
 
 SITES, SLOTS, BYTES_PER_S = 4, 8, 12.5e6
@@ -127,7 +127,7 @@ class _OnlineScheduler:
                 for n in range(SITES)
             ]
         )
-        capacity, chosen = FreeCapacity(cost_table), dict[int, TaskGroup]()
+        capacity, chosen = FreeCapacity(cost_table), dict[int, IdenticalTaskGroup]()
         for task in sorted(self._ready, key=lambda n: (-self._ranks[n], self._ready[n], n)):
             one = PlacementCandidate(
                 inputs=tuple((name, round(s * 1000)) for name, s in self._tasks[task].inputs.items())
@@ -142,7 +142,7 @@ class _OnlineScheduler:
                     heapq.heappush(self._events, event)
             else:
                 capacity.allocate(one, found[0])
-                chosen[task] = TaskGroup(one, 1, 10**9)
+                chosen[task] = IdenticalTaskGroup(one, 1, 10**9)
         first = place_greedily([*chosen.values()], cost_table)
         for k, site, _, _ in (
             improve_placement([*chosen.values()], cost_table, first) if self._is_ours else first

@@ -15,7 +15,7 @@ from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import get_cpu_s
 from tests.support.waiting import wait_until
 from warrener.core.ids import RunId
-from warrener.db.rows.shards import ShardRow
+from warrener.db.rows.shards import ShardLeaseRow
 from warrener.messages.submissions import RunSubmission
 
 SCHEDULER_COUNT = 4
@@ -128,7 +128,7 @@ def _get_cpu_s(installation: BenchmarkInstallation) -> dict[str, float]:
 async def wait_for_even_shards(installation: BenchmarkInstallation, number: int) -> None:
     """Wait until the shards are evenly distributed over `number` schedulers."""
 
-    def even(rows: Sequence[ShardRow]) -> bool:
+    def even(rows: Sequence[ShardLeaseRow]) -> bool:
         owners = Counter(row.leader for row in rows)
         return len(owners) == number and max(owners.values()) - min(owners.values()) <= 1
 

@@ -10,11 +10,11 @@ from random import Random
 from typing import Any
 
 from warrener.runtime.gc_tuning import set_gc_thresholds
-from warrener.scheduling.placement.capacity import PlacementCostTable
 from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, get_host_cost_ms
+from warrener.scheduling.placement.greedy_placement import PlacementCostTable
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.placement.strategies import TaskGroup, place_greedily
-from warrener.workflow.templates.requirements import parse_requirement
+from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_greedily
+from warrener.workflow.templates.requirement_expressions import parse_requirement
 from warrener_plugins.mincost.strategy import improve_placement
 
 _WORKERS, _ATTRIBUTE_SETS, _CACHED_SETS, _CLASSES, _KEYS = 10_000, 200, 1_000, 500, 2_000
@@ -35,7 +35,7 @@ def measure_placement(tasks: int) -> dict[str, object]:
     return {"tasks": tasks, "workers": _WORKERS, **found[2]}
 
 
-def _time_placement(groups: Sequence[TaskGroup], nodes: Sequence[PlacementNode]) -> dict[str, Any]:
+def _time_placement(groups: Sequence[IdenticalTaskGroup], nodes: Sequence[PlacementNode]) -> dict[str, Any]:
     gc.collect()
     begun, cpu_s = time.perf_counter(), time.process_time()
     cost_table = PlacementCostTable(nodes, (group.candidate for group in groups))
@@ -49,7 +49,7 @@ def _time_placement(groups: Sequence[TaskGroup], nodes: Sequence[PlacementNode])
     }  # fmt: skip
 
 
-def _generate_case(rng: Random, tasks: int) -> tuple[list[TaskGroup], list[PlacementNode]]:
+def _generate_case(rng: Random, tasks: int) -> tuple[list[IdenticalTaskGroup], list[PlacementNode]]:
     keys, requirements = [f"k{n}" for n in range(_KEYS)], [*map(parse_requirement, _REQUIREMENTS)]
     attributes = [_generate_attributes(rng) for _ in range(_ATTRIBUTE_SETS)]
     cached = [dict.fromkeys(rng.sample(keys, 3), 0) for _ in range(_CACHED_SETS)]
@@ -68,7 +68,9 @@ def _generate_case(rng: Random, tasks: int) -> tuple[list[TaskGroup], list[Place
         )
         for _ in range(_CLASSES)
     ]  # fmt: skip
-    return [TaskGroup(candidate, tasks // _CLASSES, 300_000 * candidate.need.slots) for candidate in candidates], nodes
+    return [
+        IdenticalTaskGroup(candidate, tasks // _CLASSES, 300_000 * candidate.need.slots) for candidate in candidates
+    ], nodes
 
 
 def _generate_attributes(rng: Random) -> dict[str, AttributeValue]:

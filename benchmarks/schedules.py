@@ -15,9 +15,9 @@ from tests.support.waiting import wait_until
 from warrener.core.field_types import MAX_DATETIME
 from warrener.db import tables
 from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.schedules import DeploymentRow, build_schedule_name, get_schedule_shard
+from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name, get_schedule_shard
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
 
 _MINUTE = timedelta(minutes=1)
@@ -84,7 +84,9 @@ async def _write_dailies(
 
     def write(some: list[str], tx: Any) -> None:
         tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, now)])))
-        versions = [DeploymentRow(item, 1, definition.digest, rule, now, "clock", "", now)._asdict() for item in some]
+        versions = [
+            WorkflowDeploymentRow(item, 1, definition.digest, rule, now, "clock", "", now)._asdict() for item in some
+        ]
         same = {"version": 1, "pause_reason": "", "cursor": now, "next_at": logical, "waiting": 0, "is_lagging": False}
         rows = [
             same

@@ -23,9 +23,9 @@ from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, RunId
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.factory import create_provider, open_executor
@@ -47,7 +47,7 @@ class _SlurmWorker:
     def __init__(self, settings: Settings, executor: JobExecutor) -> None:
         self._run, self._site = RunId("0000000000000001"), get_site(settings)
         self._executor = executor
-        self.assignments: list[Assignment] = []
+        self.assignments: list[AssignedAttempt] = []
 
     async def run_job(self, *argv: str) -> str:
         """Run a job, and return its outcome."""
@@ -55,7 +55,7 @@ class _SlurmWorker:
             run=self._run, n=len(self.assignments), attempt=1, task_name="t", workflow="w", task_kind=TaskKind.JOB,
             body={"argv": argv},
         )  # fmt: skip
-        assignment = Assignment(dispatch, self._site, "0" * 32, InstanceId("boot"), None, lambda *_: None)
+        assignment = AssignedAttempt(dispatch, self._site, "0" * 32, InstanceId("boot"), None, lambda *_: None)
         self.assignments.append(assignment)
         try:
             await self._executor.execute(assignment)

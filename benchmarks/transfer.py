@@ -13,10 +13,10 @@ from typing import Any, Final
 from tests.support.servers.sshd import SshServer
 from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from warrener.core.ids import RunId
-from warrener.fs.site import SiteLayout
-from warrener.transfers.base import DirectoryTransfer
+from warrener.fs.site_layout import SiteLayout
+from warrener.transfers.base import DirectoryCapableTransfer
 from warrener_services.data_staging.directory_copy import transfer_directory
-from warrener_services.data_staging.transfers.file import RunDirectory
+from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
 
 _LARGE_BYTES: Final = 256 * 1024 * 1024
 _PIECE_BYTES: Final = 1024 * 1024
@@ -45,10 +45,10 @@ async def _measure(directory: Path, server: SshServer, files: int) -> dict[str, 
             large.write(piece)
     for number in range(files):
         (remote_dir / "small" / f"{number:06}").write_bytes(piece[:_SMALL_BYTES])
-    url, ours = f"sftp://{host}{remote_dir}", RunDirectory(site, run)
+    url, ours = f"sftp://{host}{remote_dir}", RunDirectoryTransfer(site, run)
     async with open_transfers(site, stage_sftp=[f"{host}{remote_dir}"], ssh=server.client) as transfers:
         sftp = transfers.load("sftp")
-        assert isinstance(sftp, DirectoryTransfer)
+        assert isinstance(sftp, DirectoryCapableTransfer)
         get = await _time(lambda: fetch_file(sftp, f"{url}/large", run / "large"))
         put = await _time(lambda: deliver_file(sftp, run / "large", f"{url}/back"))
         own_get = await _time(lambda: _run_openssh(server, f"get {remote_dir}/large {run}/own"))

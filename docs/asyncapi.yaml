@@ -594,7 +594,7 @@ components:
       summary: A batch of run events or task events, published with the routing key `runs` or `tasks`.
       contentType: application/json
       payload:
-        $ref: '#/components/schemas/EventBatch'
+        $ref: '#/components/schemas/StateChangeEventBatch'
       bindings:
         amqp:
           messageType: events/1
@@ -632,7 +632,7 @@ components:
       summary: A shard leader's replies to one worker.
       contentType: application/json
       payload:
-        $ref: '#/components/schemas/SchedulerReply'
+        $ref: '#/components/schemas/SchedulerReplyToWorker'
       bindings:
         amqp:
           messageType: scheduler-reply/1
@@ -672,7 +672,7 @@ components:
       summary: Notifies the schedulers that lead these shards that the database has new work, such as a run or a run command.
       contentType: application/json
       payload:
-        $ref: '#/components/schemas/WakeupMessage'
+        $ref: '#/components/schemas/SchedulerWakeupMessage'
       bindings:
         amqp:
           messageType: wake/1
@@ -936,7 +936,40 @@ components:
       - text
       title: AlertMessage
       type: object
-    AttemptModel:
+    AttemptClaim:
+      description: 'A worker''s request for a scheduler''s permission to run an attempt that it has received.
+
+
+        `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.'
+      properties:
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: 0
+          title: N
+          type: integer
+        attempt:
+          maximum: 2147483647
+          minimum: 1
+          title: Attempt
+          type: integer
+        token:
+          anyOf:
+          - pattern: ^[0-9a-f]{32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Token
+      required:
+      - run
+      - n
+      - attempt
+      title: AttemptClaim
+      type: object
+    AttemptMessagePart:
       description: The base class of message parts that refer to one attempt.
       properties:
         run:
@@ -957,7 +990,7 @@ components:
       - run
       - n
       - attempt
-      title: AttemptModel
+      title: AttemptMessagePart
       type: object
     AttemptOutcome:
       description: The outcome of an attempt, as reported by its worker.
@@ -1230,39 +1263,6 @@ components:
       - runs
       title: CancelRunsMessage
       type: object
-    Claim:
-      description: 'A worker''s request for a scheduler''s permission to run an attempt that it has received.
-
-
-        `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.'
-      properties:
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        n:
-          maximum: 2147483647
-          minimum: 0
-          title: N
-          type: integer
-        attempt:
-          maximum: 2147483647
-          minimum: 1
-          title: Attempt
-          type: integer
-        token:
-          anyOf:
-          - pattern: ^[0-9a-f]{32}$
-            type: string
-          - type: 'null'
-          default: null
-          title: Token
-      required:
-      - run
-      - n
-      - attempt
-      title: Claim
-      type: object
     ClaimBatch:
       description: 'A worker''s requests for permission to run attempts, sent together to the shard of the first attempt.
 
@@ -1315,7 +1315,7 @@ components:
           type: integer
         claims:
           items:
-            $ref: '#/components/schemas/Claim'
+            $ref: '#/components/schemas/AttemptClaim'
           maxItems: 500
           minItems: 1
           title: Claims
@@ -1412,7 +1412,7 @@ components:
       - seq
       title: ClaimRejection
       type: object
-    CodePackageAddress:
+    CodePackageDownloadLink:
       description: 'The parameters of the signed URL from which a worker downloads a job''s code package.
 
 
@@ -1436,7 +1436,25 @@ components:
       - chunks
       - until_s
       - signature
-      title: CodePackageAddress
+      title: CodePackageDownloadLink
+      type: object
+    DeletedQueueNotice:
+      description: A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting
+        in it.
+      properties:
+        task_queue:
+          maxLength: 255
+          title: Task Queue
+          type: string
+        ago_s:
+          maximum: 86400
+          minimum: 0
+          title: Ago S
+          type: number
+      required:
+      - task_queue
+      - ago_s
+      title: DeletedQueueNotice
       type: object
     Dispatch:
       description: 'An instruction to a worker to run one attempt of a task.
@@ -1565,7 +1583,7 @@ components:
           type: array
         code_address:
           anyOf:
-          - $ref: '#/components/schemas/CodePackageAddress'
+          - $ref: '#/components/schemas/CodePackageDownloadLink'
           - type: 'null'
           default: null
         run_site:
@@ -1709,7 +1727,7 @@ components:
       - worker
       title: DuplicateWorkerNotice
       type: object
-    EndedInstance:
+    EndedWorkerInstance:
       description: 'A notice that one process (instance) of a worker has exited.
 
 
@@ -1747,54 +1765,7 @@ components:
       - attempt
       - instance_id
       - token
-      title: EndedInstance
-      type: object
-    EventBatch:
-      description: 'A batch of run events or task events, published with the routing key `runs` or `tasks`.
-
-
-        Events may be duplicated or arrive out of order, and the event with the latest `at` is the current one. A final
-
-        state can be followed by further events after a retry, rerun or skip.'
-      properties:
-        to:
-          default: ''
-          maxLength: 255
-          title: To
-          type: string
-        expires_at:
-          anyOf:
-          - format: date-time
-            type: string
-          - type: 'null'
-          default: null
-          title: Expires At
-        kid:
-          default: ''
-          pattern: ^[0-9a-f]{0,32}$
-          title: Kid
-          type: string
-        project:
-          default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
-          title: Project
-          type: string
-        kind:
-          const: events/1
-          default: events/1
-          title: Kind
-          type: string
-        events:
-          items:
-            $ref: '#/components/schemas/StateChangeEvent'
-          maxItems: 10000
-          minItems: 1
-          title: Events
-          type: array
-      required:
-      - events
-      - kind
-      title: EventBatch
+      title: EndedWorkerInstance
       type: object
     FailureCause:
       description: The reason why an attempt failed. Retry rules match on this value.
@@ -1960,6 +1931,40 @@ components:
       - worker
       title: FullLogRequest
       type: object
+    GossipMemberInfo:
+      description: The status of one gossip member.
+      properties:
+        name:
+          maxLength: 255
+          title: Name
+          type: string
+        status:
+          enum:
+          - alive
+          - leaving
+          - left
+          - failed
+          title: Status
+          type: string
+        address:
+          default: ''
+          maxLength: 255
+          title: Address
+          type: string
+        tags:
+          additionalProperties:
+            maxLength: 512
+            type: string
+          maxProperties: 100
+          propertyNames:
+            maxLength: 512
+          title: Tags
+          type: object
+      required:
+      - name
+      - status
+      title: GossipMemberInfo
+      type: object
     Heartbeat:
       description: 'A worker''s periodic message that it is alive and holds the listed attempts.
 
@@ -2070,7 +2075,7 @@ components:
           type: string
         attempts:
           items:
-            $ref: '#/components/schemas/HeldAttempt'
+            $ref: '#/components/schemas/HeartbeatAttempt'
           maxItems: 5000
           title: Attempts
           type: array
@@ -2082,7 +2087,7 @@ components:
           type: integer
         ended_instances:
           items:
-            $ref: '#/components/schemas/EndedInstance'
+            $ref: '#/components/schemas/EndedWorkerInstance'
           maxItems: 100
           title: Ended Instances
           type: array
@@ -2122,7 +2127,7 @@ components:
           type: array
         lost_queues:
           items:
-            $ref: '#/components/schemas/LostQueue'
+            $ref: '#/components/schemas/DeletedQueueNotice'
           maxItems: 100
           title: Lost Queues
           type: array
@@ -2162,6 +2167,49 @@ components:
       - task_kind
       - worker
       title: Heartbeat
+      type: object
+    HeartbeatAttempt:
+      description: 'A heartbeat''s entry for an attempt that the worker is running, or whose result is not yet acknowledged.
+
+
+        `token` proves that a scheduler granted the attempt to this worker.'
+      properties:
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: 0
+          title: N
+          type: integer
+        attempt:
+          maximum: 2147483647
+          minimum: 1
+          title: Attempt
+          type: integer
+        token:
+          pattern: ^[0-9a-f]{32}$
+          title: Token
+          type: string
+        instance_id:
+          anyOf:
+          - pattern: ^[0-9a-z]{1,32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Instance Id
+        progress:
+          anyOf:
+          - $ref: '#/components/schemas/ProgressReport'
+          - type: 'null'
+          default: null
+      required:
+      - run
+      - n
+      - attempt
+      - token
+      title: HeartbeatAttempt
       type: object
     HeartbeatRequest:
       description: 'A scheduler''s request that every worker send a heartbeat immediately.
@@ -2207,49 +2255,6 @@ components:
       type: object
       required:
       - kind
-    HeldAttempt:
-      description: 'A heartbeat''s entry for an attempt that the worker is running, or whose result is not yet acknowledged.
-
-
-        `token` proves that a scheduler granted the attempt to this worker.'
-      properties:
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        n:
-          maximum: 2147483647
-          minimum: 0
-          title: N
-          type: integer
-        attempt:
-          maximum: 2147483647
-          minimum: 1
-          title: Attempt
-          type: integer
-        token:
-          pattern: ^[0-9a-f]{32}$
-          title: Token
-          type: string
-        instance_id:
-          anyOf:
-          - pattern: ^[0-9a-z]{1,32}$
-            type: string
-          - type: 'null'
-          default: null
-          title: Instance Id
-        progress:
-          anyOf:
-          - $ref: '#/components/schemas/ProgressReport'
-          - type: 'null'
-          default: null
-      required:
-      - run
-      - n
-      - attempt
-      - token
-      title: HeldAttempt
-      type: object
     HostAttributes:
       description: The hardware and software of a worker's host, as reported by the worker.
       properties:
@@ -2343,7 +2348,7 @@ components:
           type: integer
         attempts:
           items:
-            $ref: '#/components/schemas/AttemptModel'
+            $ref: '#/components/schemas/AttemptMessagePart'
           maxItems: 5000
           title: Attempts
           type: array
@@ -2465,58 +2470,6 @@ components:
       - text
       title: LogChunk
       type: object
-    LostQueue:
-      description: A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting
-        in it.
-      properties:
-        task_queue:
-          maxLength: 255
-          title: Task Queue
-          type: string
-        ago_s:
-          maximum: 86400
-          minimum: 0
-          title: Ago S
-          type: number
-      required:
-      - task_queue
-      - ago_s
-      title: LostQueue
-      type: object
-    MemberInfo:
-      description: The status of one gossip member.
-      properties:
-        name:
-          maxLength: 255
-          title: Name
-          type: string
-        status:
-          enum:
-          - alive
-          - leaving
-          - left
-          - failed
-          title: Status
-          type: string
-        address:
-          default: ''
-          maxLength: 255
-          title: Address
-          type: string
-        tags:
-          additionalProperties:
-            maxLength: 512
-            type: string
-          maxProperties: 100
-          propertyNames:
-            maxLength: 512
-          title: Tags
-          type: object
-      required:
-      - name
-      - status
-      title: MemberInfo
-      type: object
     MembershipUpdate:
       description: The status of gossip members. If `full` is true, it lists all members, and otherwise only those that
         changed.
@@ -2550,7 +2503,7 @@ components:
           type: string
         members:
           items:
-            $ref: '#/components/schemas/MemberInfo'
+            $ref: '#/components/schemas/GossipMemberInfo'
           maxItems: 10000
           title: Members
           type: array
@@ -2855,44 +2808,6 @@ components:
           title: Tasks
       title: RequestedResources
       type: object
-    ReservationHint:
-      description: 'Tells other schedulers that a worker''s resources are being kept free for one waiting task.
-
-
-        The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.'
-      properties:
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        n:
-          maximum: 2147483647
-          minimum: 0
-          title: N
-          type: integer
-        within_s:
-          anyOf:
-          - maximum: 1000000000.0
-            minimum: 0
-            type: number
-          - type: 'null'
-          default: null
-          title: Within S
-        spare:
-          items:
-            maximum: 1125899906842624
-            minimum: 0
-            type: integer
-          maxItems: 4
-          minItems: 4
-          title: Spare
-          type: array
-      required:
-      - run
-      - n
-      - spare
-      title: ReservationHint
-      type: object
     ResourceUsage:
       description: The resources that all processes of an attempt used, together with the resources that it requested.
       properties:
@@ -2938,29 +2853,6 @@ components:
             nodes: null
             tasks: null
       title: ResourceUsage
-      type: object
-    RunCompletion:
-      description: The completion status of one run.
-      properties:
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        finished_ago_s:
-          anyOf:
-          - maximum: 1000000000.0
-            minimum: 0
-            type: number
-          - type: 'null'
-          default: null
-          title: Finished Ago S
-        retriable:
-          default: false
-          title: Retriable
-          type: boolean
-      required:
-      - run
-      title: RunCompletion
       type: object
     RunCompletionRequest:
       description: 'A request for the completion status of runs, sent by a worker that is cleaning up its site.
@@ -3048,7 +2940,7 @@ components:
           type: string
         completions:
           items:
-            $ref: '#/components/schemas/RunCompletion'
+            $ref: '#/components/schemas/RunCompletionStatus'
           maxItems: 1000
           title: Completions
           type: array
@@ -3056,6 +2948,29 @@ components:
       - kind
       - token
       title: RunCompletionResponse
+      type: object
+    RunCompletionStatus:
+      description: The completion status of one run.
+      properties:
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        finished_ago_s:
+          anyOf:
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Finished Ago S
+        retriable:
+          default: false
+          title: Retriable
+          type: boolean
+      required:
+      - run
+      title: RunCompletionStatus
       type: object
     RunSite:
       description: The site that holds a run's directory. It is sent to a job that runs at a different site.
@@ -3237,7 +3152,7 @@ components:
           maxProperties: 10000
           patternProperties:
             ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
-              $ref: '#/components/schemas/ReservationHint'
+              $ref: '#/components/schemas/WorkerReservationHint'
           title: Reserved
           type: object
       required:
@@ -3245,7 +3160,7 @@ components:
       - scheduler
       title: SchedulerDemand
       type: object
-    SchedulerReply:
+    SchedulerReplyToWorker:
       description: 'A shard leader''s replies to one worker.
 
 
@@ -3307,7 +3222,7 @@ components:
           type: array
         stops:
           items:
-            $ref: '#/components/schemas/StopCommand'
+            $ref: '#/components/schemas/StopAttemptCommand'
           maxItems: 10000
           title: Stops
           type: array
@@ -3319,7 +3234,7 @@ components:
           type: array
         limit:
           anyOf:
-          - $ref: '#/components/schemas/SlotLimit'
+          - $ref: '#/components/schemas/WorkerSlotLimit'
           - type: 'null'
           default: null
         last_heartbeat_seq:
@@ -3340,7 +3255,58 @@ components:
       required:
       - instance_id
       - kind
-      title: SchedulerReply
+      title: SchedulerReplyToWorker
+      type: object
+    SchedulerWakeupMessage:
+      description: 'Notifies the schedulers that lead these shards that the database has new work, such as a run or a run
+        command.
+
+
+        The message is only a hint, because schedulers also poll the database.'
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: wake/1
+          default: wake/1
+          title: Kind
+          type: string
+        shards:
+          items:
+            maximum: 1023
+            minimum: 0
+            type: integer
+          maxItems: 1024
+          title: Shards
+          type: array
+        event_processor:
+          default: false
+          title: Event Processor
+          type: boolean
+      required:
+      - kind
+      - shards
+      title: SchedulerWakeupMessage
       type: object
     SensorCheck:
       description: 'A request for a worker to check once on a file, a URL or an external job that a task is waiting for.
@@ -3526,24 +3492,6 @@ components:
       - info
       title: Severity
       type: string
-    SlotLimit:
-      description: The number of slots that a worker may use from now on, or `None` for all. Running attempts continue.
-      properties:
-        slots:
-          anyOf:
-          - maximum: 100000
-            minimum: 0
-            type: integer
-          - type: 'null'
-          default: null
-          title: Slots
-        reason:
-          default: ''
-          maxLength: 1000
-          title: Reason
-          type: string
-      title: SlotLimit
-      type: object
     StateChangeEvent:
       description: A state change of a run or, if `n` is set, of a task.
       properties:
@@ -3652,7 +3600,54 @@ components:
       - at
       title: StateChangeEvent
       type: object
-    StopCommand:
+    StateChangeEventBatch:
+      description: 'A batch of run events or task events, published with the routing key `runs` or `tasks`.
+
+
+        Events may be duplicated or arrive out of order, and the event with the latest `at` is the current one. A final
+
+        state can be followed by further events after a retry, rerun or skip.'
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: events/1
+          default: events/1
+          title: Kind
+          type: string
+        events:
+          items:
+            $ref: '#/components/schemas/StateChangeEvent'
+          maxItems: 10000
+          minItems: 1
+          title: Events
+          type: array
+      required:
+      - events
+      - kind
+      title: StateChangeEventBatch
+      type: object
+    StopAttemptCommand:
       description: An instruction to stop an attempt, because it was cancelled or no longer belongs to this worker.
       properties:
         run:
@@ -3680,7 +3675,7 @@ components:
       - n
       - attempt
       - reason
-      title: StopCommand
+      title: StopAttemptCommand
       type: object
     SubmissionResult:
       description: 'The result for one requested run: its ID, or the problems that caused its rejection.
@@ -3829,54 +3824,59 @@ components:
       - approve
       title: TaskKind
       type: string
-    WakeupMessage:
-      description: 'Notifies the schedulers that lead these shards that the database has new work, such as a run or a run
-        command.
+    WorkerReservationHint:
+      description: 'Tells other schedulers that a worker''s resources are being kept free for one waiting task.
 
 
-        The message is only a hint, because schedulers also poll the database.'
+        The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.'
       properties:
-        to:
-          default: ''
-          maxLength: 255
-          title: To
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
           type: string
-        expires_at:
+        n:
+          maximum: 2147483647
+          minimum: 0
+          title: N
+          type: integer
+        within_s:
           anyOf:
-          - format: date-time
-            type: string
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
           - type: 'null'
           default: null
-          title: Expires At
-        kid:
-          default: ''
-          pattern: ^[0-9a-f]{0,32}$
-          title: Kid
-          type: string
-        project:
-          default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
-          title: Project
-          type: string
-        kind:
-          const: wake/1
-          default: wake/1
-          title: Kind
-          type: string
-        shards:
+          title: Within S
+        spare:
           items:
-            maximum: 1023
+            maximum: 1125899906842624
             minimum: 0
             type: integer
-          maxItems: 1024
-          title: Shards
+          maxItems: 4
+          minItems: 4
+          title: Spare
           type: array
-        event_processor:
-          default: false
-          title: Event Processor
-          type: boolean
       required:
-      - kind
-      - shards
-      title: WakeupMessage
+      - run
+      - n
+      - spare
+      title: WorkerReservationHint
+      type: object
+    WorkerSlotLimit:
+      description: The number of slots that a worker may use from now on, or `None` for all. Running attempts continue.
+      properties:
+        slots:
+          anyOf:
+          - maximum: 100000
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Slots
+        reason:
+          default: ''
+          maxLength: 1000
+          title: Reason
+          type: string
+      title: WorkerSlotLimit
       type: object

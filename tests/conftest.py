@@ -28,7 +28,7 @@ from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
 from tests.support.slurm import get_shared_slurm
 from tests.support.ssh import get_shared_sshd
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell makes its background jobs ignore SIGINT. Every process that a test interrupts would inherit that.

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from warrener.api.runs import RunRequest
     from warrener.client.async_client import AsyncClient
-    from warrener.client.builder import Task, Workflow
     from warrener.client.sync_client import Client
+    from warrener.client.workflow_builder import Task, Workflow
     from warrener.core.errors import (
         ClientClosedError,
         ConflictError,
@@ -62,9 +62,9 @@ _EXPORT_MODULES = {
     "AsyncClient": "warrener.client.async_client",
     "Client": "warrener.client.sync_client",
     "RunRequest": "warrener.api.runs",
-    "Task": "warrener.client.builder",
+    "Task": "warrener.client.workflow_builder",
     "Worker": "warrener.worker.functions.worker",
-    "Workflow": "warrener.client.builder",
+    "Workflow": "warrener.client.workflow_builder",
     **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.progress"),
     **dict.fromkeys(
         (

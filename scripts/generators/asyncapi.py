@@ -21,10 +21,10 @@ from warrener.messages.control import (
     RunCompletionRequest,
     RunCompletionResponse,
     SchedulerDemand,
-    WakeupMessage,
+    SchedulerWakeupMessage,
 )
-from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, SchedulerReply
-from warrener.messages.events import AlertMessage, EventBatch
+from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, SchedulerReplyToWorker
+from warrener.messages.events import AlertMessage, StateChangeEventBatch
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
 from warrener.messages.reports import ClaimBatch, FullLogPage, FullLogRequest, LogBatch, ReportBatch
 from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
@@ -85,7 +85,7 @@ _ROUTES = (
         "worker-replies.{worker}",
         messages_topology.get_reply_queue("{worker}"),
         "scheduler",
-        (SchedulerReply,),
+        (SchedulerReplyToWorker,),
         "Replies from schedulers to one worker.",
     ),
     _Route(
@@ -121,7 +121,7 @@ _ROUTES = (
         "wake",
         messages_topology.get_control_queue("{who}", "wake"),
         "gateway",
-        (WakeupMessage,),
+        (SchedulerWakeupMessage,),
         "Notifies the leaders of these shards that the database has new work for them.",
     ),
     _Route(
@@ -211,7 +211,7 @@ _ROUTES = (
         "runs",
         messages_topology.get_event_queue("{who}", "runs"),
         "scheduler",
-        (EventBatch,),
+        (StateChangeEventBatch,),
         "A run changed its state. Delivered at least once.",
     ),
     _Route(
@@ -220,7 +220,7 @@ _ROUTES = (
         "tasks",
         messages_topology.get_event_queue("{who}", "tasks"),
         "scheduler",
-        (EventBatch,),
+        (StateChangeEventBatch,),
         "A task changed its state. Delivered at most once, so an event may be missing.",
     ),
 )

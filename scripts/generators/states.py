@@ -16,9 +16,9 @@ from warrener.core.task_states import (
     LEASED_STATES,
     TRANSITIONS,
     TaskState,
-    Transition,
+    TaskTransition,
 )
-from warrener.scheduling.joins import EDGE_VERDICTS, JOIN_RULES, ON_CASE, EdgeVerdict, JoinDecision
+from warrener.scheduling.joins import EDGE_VERDICTS, JOIN_RULES, ON_CASE, DependencyVerdict, JoinDecision
 
 FILE = "states.md"
 S = TypeVar("S", bound=StrEnum)
@@ -58,7 +58,7 @@ def render_edges() -> str:
     """Return a table with a row for each edge condition, showing which states satisfy, void or break it."""
     lines = ["| condition | satisfied | void | broken |", "|---|---|---|---|"]
     for condition, ends in EDGE_VERDICTS.items():
-        named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in EdgeVerdict]
+        named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in DependencyVerdict]
         if condition == ON_CASE:
             named[0], named[1] = ["the switch chose this case"], ["it chose another case", *named[1]]
         lines.append(f"| `{condition}` | {' | '.join(', '.join(some) for some in named)} |")
@@ -92,7 +92,7 @@ def render_joins() -> str:
 def render_page(current: str) -> str:
     """Return the page with its generated sections updated."""
     sections = {
-        "diagram": render_diagram(TRANSITIONS, TaskState.WAITING, FINAL_TASK_STATES, {Transition.REOPEN}),
+        "diagram": render_diagram(TRANSITIONS, TaskState.WAITING, FINAL_TASK_STATES, {TaskTransition.REOPEN}),
         "sets": render_state_sets(),
         "moves": render_table(TRANSITIONS),
         "diagram of runs": render_diagram(

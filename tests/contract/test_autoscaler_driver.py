@@ -1,4 +1,4 @@
-"""Contract tests that every autoscaler `PoolDriver` must pass."""
+"""Contract tests that every autoscaler `WorkerPoolDriver` must pass."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.waiting import wait_until
 from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, make_compose_driver, open_process_pool
-from warrener_plugins.autoscaler.config import CommandDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError
-from warrener_plugins.autoscaler.drivers.command import CommandDriver
+from warrener_plugins.autoscaler.config import ScriptPoolDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolDriver
+from warrener_plugins.autoscaler.drivers.scaling_script import ScriptPoolDriver
 
-DriverFactory = Callable[[], PoolDriver]
+DriverFactory = Callable[[], WorkerPoolDriver]
 REQUIRED_PATHS = {"processes": "pool", "a command": "jobs", "compose": "docker.py"}
 """For each driver, a path without which it cannot work."""
 
@@ -34,16 +34,16 @@ async def make_driver(
             yield pool.make_driver
     elif required_path.name == "jobs":
         (tmp_path / "jobs").write_text("0")
-        config = CommandDriverConfig(
+        config = ScriptPoolDriverConfig(
             argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}")
         )
-        yield lambda: CommandDriver("jobs", config)
+        yield lambda: ScriptPoolDriver("jobs", config)
     else:
         (tmp_path / "docker.py").write_text(FAKE_DOCKER_SCRIPT)
         yield lambda: make_compose_driver(tmp_path)
 
 
-async def scale_to(driver: PoolDriver, count: int) -> None:
+async def scale_to(driver: WorkerPoolDriver, count: int) -> None:
     """Scale repeatedly until the pool has `count` members, because a member that just started cannot be stopped yet."""
 
     async def reached() -> bool:

@@ -17,8 +17,8 @@ from tests.simulation.faults import FaultRates
 from tests.simulation.loop import SimProcess
 from tests.simulation.trace import Trace
 from tests.support.waiting import retry_until_success
-from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message, QueueDeclaration, Subscription
-from warrener.broker.memory import MemoryBroker, MemoryNode
+from warrener.broker.base import MAX_BODY_BYTES, Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
+from warrener.broker.memory import MemoryBroker, MemoryBrokerServer
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import (
     CONTROL_EXCHANGE,
@@ -65,7 +65,7 @@ async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Connect]:
     """Provide a function that opens a new connection to the same, initially empty, broker."""
     made: list[Broker] = []
     if request.param == "memory":
-        node = MemoryNode()
+        node = MemoryBrokerServer()
         new: Connect = lambda: MemoryBroker(node)  # noqa: E731
     elif request.param == "simulated":
         loop = asyncio.get_running_loop()
@@ -101,20 +101,20 @@ async def publish(broker: Broker, *texts: str, **more: object) -> None:
         await broker.publish(make_message(text, **more))
 
 
-async def receive_exactly(subscription: Subscription, count: int, within_s: float = 10) -> list[Delivery]:
+async def receive_exactly(subscription: QueueSubscription, count: int, within_s: float = 10) -> list[BrokerDelivery]:
     """Receive exactly `count` deliveries."""
-    taken: list[Delivery] = []
+    taken: list[BrokerDelivery] = []
     async with asyncio.timeout(within_s):
         while len(taken) < count:
             taken += await subscription.receive(count - len(taken))
     return taken
 
 
-def texts(deliveries: Sequence[Delivery]) -> list[str]:
+def texts(deliveries: Sequence[BrokerDelivery]) -> list[str]:
     return [delivery.body.decode() for delivery in deliveries]
 
 
-async def receives_nothing(broker: Broker, subscription: Subscription) -> bool:
+async def receives_nothing(broker: Broker, subscription: QueueSubscription) -> bool:
     """Return whether the subscription receives nothing while a probe message passes through another queue."""
     waiting = asyncio.create_task(subscription.receive(1))
     probe = QueueDeclaration(f"probe.{next(_numbers)}", exclusive=True)

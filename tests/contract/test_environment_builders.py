@@ -12,22 +12,27 @@ from tests.support.plugins import register_plugin
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import InstanceId, RunId
-from warrener.core.kinds import TaskKind
-from warrener.environments.base import BuildContext, BuildPlan, EnvironmentBuilder, EnvironmentRequest
+from warrener.core.task_kinds import TaskKind
+from warrener.environments.base import (
+    EnvironmentBuildContext,
+    EnvironmentBuilder,
+    EnvironmentBuildPlan,
+    EnvironmentRequest,
+)
 from warrener.messages.dispatches import Dispatch
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
 from warrener.workflow.loader import load_workflow
-from warrener.workflow.spec.kinds import JobSpec
-from warrener_plugins.testing.environment_builders import BuilderCase, EnvironmentBuilderSuite
-from warrener_services.env_setup.executor import EnvExecutor
+from warrener.workflow.spec.task_kinds import JobSpec
+from warrener_plugins.testing.environment_builders import EnvironmentBuilderTestCase, EnvironmentBuilderTestSuite
+from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 
 
 @pytest.mark.integration
-class TestVenv(EnvironmentBuilderSuite):
+class TestVenv(EnvironmentBuilderTestSuite):
     @pytest.fixture(params=["uv", "pip"])
-    def case(self, request: pytest.FixtureRequest, tmp_path: Path) -> BuilderCase:
-        return BuilderCase(
+    def case(self, request: pytest.FixtureRequest, tmp_path: Path) -> EnvironmentBuilderTestCase:
+        return EnvironmentBuilderTestCase(
             EnvironmentRequest("venv", ("six==1.16.0",)),
             check_command=["python", "-c", "import six"],
             failing_requirement=f"missing @ file://{tmp_path}/missing",
@@ -43,29 +48,29 @@ class LinkBuilder(EnvironmentBuilder):
         if not re.fullmatch("host::[a-z]+", requirement):
             raise ValueError("write host::PROGRAM")
 
-    async def plan(self, request: EnvironmentRequest) -> BuildPlan:
-        async def install(build: BuildContext) -> None:
+    async def plan(self, request: EnvironmentRequest) -> EnvironmentBuildPlan:
+        async def install(build: EnvironmentBuildContext) -> None:
             await build.run(["sh", "-c", "mkdir bin && env > variables"])
             for requirement in request.requirements:
                 program = f"/bin/{requirement.removeprefix('host::')}"
                 await build.run(["sh", "-c", 'test -x "$0" && ln -s "$0" bin', program])
 
-        return BuildPlan(sys.platform, install)
+        return EnvironmentBuildPlan(sys.platform, install)
 
 
-class TestThirdPartyBuilder(EnvironmentBuilderSuite):
+class TestThirdPartyBuilder(EnvironmentBuilderTestSuite):
     @pytest.fixture
-    def case(self, monkeypatch: pytest.MonkeyPatch) -> BuilderCase:
+    def case(self, monkeypatch: pytest.MonkeyPatch) -> EnvironmentBuilderTestCase:
         register_plugin(monkeypatch, "warrener.environment_builders", "links", f"{__name__}:LinkBuilder")
-        return BuilderCase(EnvironmentRequest("links", ("host::true",)), ["true"], "host::missing")
+        return EnvironmentBuilderTestCase(EnvironmentRequest("links", ("host::true",)), ["true"], "host::missing")
 
-    async def test_workflow_is_validated_with_builders_own_syntax(self, case: BuilderCase) -> None:
+    async def test_workflow_is_validated_with_builders_own_syntax(self, case: EnvironmentBuilderTestCase) -> None:
         load_workflow("workflow: w\ntasks: {t: {env: {manager: links, requirements: ['host::true']}}}")
         with pytest.raises(InvalidWorkflowError, match=r"requirements\[0\]: write host::PROGRAM"):
             load_workflow("workflow: w\ntasks: {t: {env: {manager: links, requirements: [numpy]}}}")
 
     async def test_task_builds_environment_for_jobs_without_exposing_settings(
-        self, case: BuilderCase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, case: EnvironmentBuilderTestCase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("WARRENER_BROKER", "amqp://u:s3cr3t@h/")
         settings = SiteSettings(state=tmp_path)
@@ -78,8 +83,8 @@ class TestThirdPartyBuilder(EnvironmentBuilderSuite):
             task_kind=TaskKind.ENV,
             body={"manager": "links", "requirements": ["host::true"]},
         )
-        assignment = Assignment(dispatch, get_site(settings), "", InstanceId("b"), None, lambda *_: None)
-        output = await EnvExecutor(settings).execute(assignment)
+        assignment = AssignedAttempt(dispatch, get_site(settings), "", InstanceId("b"), None, lambda *_: None)
+        output = await EnvironmentTaskExecutor(settings).execute(assignment)
         assert (output["python"], output["site_packages"]) == (None, None)
         assert JobSpec.model_validate({"argv": ["true"], "environment": output}).environment.path == output["path"]
         variables = Path(output["path"], "variables").read_text()

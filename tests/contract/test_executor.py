@@ -24,20 +24,20 @@ from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.targets.local import LocalTarget
 from warrener.worker.executor import (
-    Assignment,
-    LightweightExecutor,
+    AssignedAttempt,
+    CallbackBasedExecutor,
     LogRetainingExecutor,
     RecoverableExecutor,
     TaskExecutor,
 )
-from warrener.worker.functions.thread_pool import CallThreadPool
-from warrener.worker.functions.worker import CallExecutor
+from warrener.worker.functions.thread_pool import FunctionThreadPool
+from warrener.worker.functions.worker import FunctionCallExecutor
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.env_setup.executor import EnvExecutor
+from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 from warrener_services.job_submission.executor import JobExecutor
 
 Spec = dict[str, Json]
@@ -61,12 +61,12 @@ class ExecutorTestbed:
     close: Callable[[], object] = lambda: None
     printed: list[str] = field(default_factory=list)
 
-    def assignment(self, body: Spec, **more: Any) -> Assignment:
+    def assignment(self, body: Spec, **more: Any) -> AssignedAttempt:
         dispatch = FakeScheduler().make_dispatch(kind=self.make_executor().kind, body=body, **more)
         log = lambda _stream, text, _missing=0: self.printed.append(text)  # noqa: E731
-        return Assignment(dispatch, self.site, "0" * 32, InstanceId("b"), None, log)
+        return AssignedAttempt(dispatch, self.site, "0" * 32, InstanceId("b"), None, log)
 
-    async def start_endless(self, executor: TaskExecutor) -> tuple[Assignment, asyncio.Task[Json]]:
+    async def start_endless(self, executor: TaskExecutor) -> tuple[AssignedAttempt, asyncio.Task[Json]]:
         """Start the task that never finishes, and wait until it is running."""
         assignment = self.assignment(self.endless)
         execution = asyncio.ensure_future(executor.execute(assignment))
@@ -74,7 +74,7 @@ class ExecutorTestbed:
         assert self.busy(), execution
         return assignment, execution
 
-    async def wait_until_idle(self, assignment: Assignment) -> None:
+    async def wait_until_idle(self, assignment: AssignedAttempt) -> None:
         """Wait until nothing is running, unless the assignment reports a lingering thread.
 
         A killed process takes a moment to exit.
@@ -129,10 +129,10 @@ def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
         may_end.wait(60)
         running.clear()
 
-    threads, made = CallThreadPool(2), list[CallExecutor]()
+    threads, made = FunctionThreadPool(2), list[FunctionCallExecutor]()
 
-    def again() -> CallExecutor:
-        made.append(CallExecutor(worker, threads))
+    def again() -> FunctionCallExecutor:
+        made.append(FunctionCallExecutor(worker, threads))
         return made[-1]
 
     def end() -> None:
@@ -171,7 +171,7 @@ def environments(directory: Path) -> Iterator[ExecutorTestbed]:
         for some in ([], [f"broken @ file://{directory}/broken"], [f"slow @ file://{directory}/slow"])
     ]
     yield ExecutorTestbed(
-        site, lambda: EnvExecutor(SiteSettings(site_root=site.root)), *specs,
+        site, lambda: EnvironmentTaskExecutor(SiteSettings(site_root=site.root)), *specs,
         busy=lambda: pid.exists() and pid.read_text() != "" and _is_alive(int(pid.read_text())),
     )  # fmt: skip
 
@@ -302,7 +302,7 @@ def test_cancelled_lightweight_task_invokes_callback_once(testbed: ExecutorTestb
     async def scenario() -> None:
         executor, ends = testbed.make_executor(), list[BaseException | None]()
         assignment = testbed.assignment(testbed.endless)
-        if not isinstance(executor, LightweightExecutor):
+        if not isinstance(executor, CallbackBasedExecutor):
             return
         begun = executor.start(assignment, lambda _, error: ends.append(error))
         if begun is None:

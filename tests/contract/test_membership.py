@@ -1,4 +1,4 @@
-"""Contract tests that every `Membership` implementation must pass."""
+"""Contract tests that every `ClusterMembership` implementation must pass."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from tests.support.membership import FakeMembership
 from tests.support.servers.serf import SerfAgent
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, MembershipUnavailableError
-from warrener.membership.base import Member, Membership, MembershipChange, MemberStatus
+from warrener.membership.base import ClusterMembership, GossipMember, MembershipChange, MemberStatus
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.membership import SerfMembership
 
@@ -22,17 +22,17 @@ SOON = timedelta(milliseconds=300)
 
 @dataclass(frozen=True)
 class Pool:
-    """A `Membership` whose cluster contains at least the local member, named `own`."""
+    """A `ClusterMembership` whose cluster contains at least the local member, named `own`."""
 
-    membership: Membership
+    membership: ClusterMembership
     local_name: str
 
 
 @pytest.fixture(params=["fake", pytest.param("serf", marks=pytest.mark.serf)])
 async def pool(request: pytest.FixtureRequest) -> AsyncIterator[Pool]:
     if request.param == "fake":
-        member = Member("warren-1", MemberStatus.ALIVE, "127.0.0.1:7946")
-        membership: Membership = FakeMembership([member], local_name=member.name, snapshot_interval=SOON)
+        member = GossipMember("warren-1", MemberStatus.ALIVE, "127.0.0.1:7946")
+        membership: ClusterMembership = FakeMembership([member], local_name=member.name, snapshot_interval=SOON)
         yield Pool(membership, member.name)
         await membership.close()
         return

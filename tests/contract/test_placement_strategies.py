@@ -7,25 +7,25 @@ from collections.abc import Sequence
 import pytest
 
 from tests.support.sampling import sample
-from warrener.scheduling.placement.capacity import PlacementCostTable
 from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch, itemize_cost_ms
+from warrener.scheduling.placement.greedy_placement import PlacementCostTable
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.placement.strategies import TaskGroup, place_greedily
+from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_greedily
 from warrener_plugins.mincost import strategy
-from warrener_plugins.mincost.strategy import MinCostStrategy, improve_placement
-from warrener_plugins.testing.placement import PlacementStrategySuite, check_placement, generate_problem
+from warrener_plugins.mincost.strategy import MinCostPlacementStrategy, improve_placement
+from warrener_plugins.testing.placement import PlacementStrategyTestSuite, check_placement, generate_problem
 
 
-class TestGreedy(PlacementStrategySuite):
+class TestGreedy(PlacementStrategyTestSuite):
     name = "greedy"
 
 
-class TestMinCost(PlacementStrategySuite):
+class TestMinCost(PlacementStrategyTestSuite):
     name = "mincost"
 
 
 def compute_min_cost_ms(
-    tasks: Sequence[TaskGroup], nodes: Sequence[PlacementNode], free: tuple[ResourceVector, ...]
+    tasks: Sequence[IdenticalTaskGroup], nodes: Sequence[PlacementNode], free: tuple[ResourceVector, ...]
 ) -> int:
     """Return the minimum total cost, found by trying every node for every task."""
     if not tasks:
@@ -65,6 +65,6 @@ def test_greedy_placement_is_kept_without_solver(monkeypatch: pytest.MonkeyPatch
 def test_greedy_placement_is_kept_if_network_is_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
     groups, nodes = generate_problem(1, is_mixed=False, size=20)
     first = place_greedily(groups, PlacementCostTable(nodes))
-    assert MinCostStrategy().improve(groups, PlacementCostTable(nodes), first).method == "flow"
+    assert MinCostPlacementStrategy().improve(groups, PlacementCostTable(nodes), first).method == "flow"
     monkeypatch.setattr(strategy, "_MAX_ARCS", 10)
-    assert MinCostStrategy().improve(groups, PlacementCostTable(nodes), first) is first
+    assert MinCostPlacementStrategy().improve(groups, PlacementCostTable(nodes), first) is first

@@ -12,9 +12,9 @@ from tests.simulation.executors import SimSpool
 from tests.simulation.faults import FaultRates
 from tests.support.spool import MemorySpool
 from tests.support.worker_harness import FakeScheduler, make_spooled_report
-from warrener.messages.dispatches import SlotLimit
-from warrener.messages.heartbeats import EndedInstance
-from warrener.worker.persistence.spool import DirectorySpool, WorkerStorage
+from warrener.messages.dispatches import WorkerSlotLimit
+from warrener.messages.heartbeats import EndedWorkerInstance
+from warrener.worker.persistence.spool import DirectoryWorkerStorage, WorkerStorage
 
 StorageFactory = Callable[[], WorkerStorage]
 
@@ -23,7 +23,7 @@ StorageFactory = Callable[[], WorkerStorage]
 def open_storage(request: pytest.FixtureRequest, tmp_path: Path) -> StorageFactory:
     """Provide a function that opens the same worker's storage, as each new worker instance does."""
     if request.param == "a directory":
-        return lambda: DirectorySpool(tmp_path / "spool" / "w1")
+        return lambda: DirectoryWorkerStorage(tmp_path / "spool" / "w1")
     stored = MemorySpool() if request.param == "memory" else SimSpool(Random(1), FaultRates())
     return lambda: stored
 
@@ -43,7 +43,7 @@ async def test_reports_are_stored_until_deleted(open_storage: StorageFactory) ->
 async def test_ended_instances_are_stored_until_deleted(open_storage: StorageFactory) -> None:
     dispatch = FakeScheduler().make_dispatch(0)
     instances = [
-        EndedInstance(run=dispatch.run, n=0, attempt=1, instance_id=instance_id, token="0" * 32)
+        EndedWorkerInstance(run=dispatch.run, n=0, attempt=1, instance_id=instance_id, token="0" * 32)
         for instance_id in ("b1", "b2")
     ]  # type: ignore[arg-type]
     for instance in (*instances, instances[0]):
@@ -57,7 +57,7 @@ async def test_ended_instances_are_stored_until_deleted(open_storage: StorageFac
 async def test_latest_slot_limit_is_stored(open_storage: StorageFactory) -> None:
     assert await open_storage().load_limit() is None
     for slots in (3, 2):
-        await open_storage().save_limit(SlotLimit(slots=slots))
+        await open_storage().save_limit(WorkerSlotLimit(slots=slots))
     limit = await open_storage().load_limit()
     assert limit is not None
     assert limit.slots == 2

@@ -13,20 +13,22 @@ from tests.support.ssh import get_noisy_sshd, get_shared_sshd
 from tests.support.transfers import fetch_file
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.fs.site import SiteLayout
-from warrener.transfers.base import TRANSFERS, DirectoryTransfer, Transfer, WritableTransfer
-from warrener_plugins.testing.transfers import DATA, DIGEST, RUN, FileServer, TransferSuite
-from warrener_services.data_staging.transfers.file import RunDirectory
+from warrener.fs.site_layout import SiteLayout
+from warrener.transfers.base import TRANSFERS, DirectoryCapableTransfer, Transfer, WritableTransfer
+from warrener_plugins.testing.transfers import DATA, DIGEST, RUN, TransferTestLocation, TransferTestSuite
+from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
 
 
 def list_files(directory: Path) -> list[Path]:
     return [path for path in directory.rglob("*") if path.is_file()]
 
 
-class BuiltInTransferSuite(TransferSuite):
+class BuiltInTransferSuite(TransferTestSuite):
     """The conformance suite, and tests of the guarantees that the service adds for every source."""
 
-    async def test_fetch_leaves_only_complete_file(self, transfer: Transfer, server: FileServer, run_dir: Path) -> None:
+    async def test_fetch_leaves_only_complete_file(
+        self, transfer: Transfer, server: TransferTestLocation, run_dir: Path
+    ) -> None:
         to = run_dir / "in/deep/data.bin"
         await fetch_file(transfer, server.add("data.bin", b"old"), to)
         fetched = await fetch_file(transfer, server.add("data.bin", DATA), to, sha256=DIGEST)
@@ -35,7 +37,7 @@ class BuiltInTransferSuite(TransferSuite):
         assert list_files(run_dir) == [to]
 
     async def test_checksum_mismatch_names_both_digests_and_keeps_old_file(
-        self, transfer: Transfer, server: FileServer, run_dir: Path
+        self, transfer: Transfer, server: TransferTestLocation, run_dir: Path
     ) -> None:
         to = run_dir / "data"
         to.write_bytes(b"old")
@@ -47,14 +49,14 @@ class BuiltInTransferSuite(TransferSuite):
 
     @pytest.mark.parametrize("to", ["../x", "in/../../x", "../../../../x"])
     async def test_destination_outside_run_directory_is_rejected(
-        self, transfer: Transfer, server: FileServer, run_dir: Path, to: str
+        self, transfer: Transfer, server: TransferTestLocation, run_dir: Path, to: str
     ) -> None:
         with pytest.raises(TaskFailedError) as failed:
             await fetch_file(transfer, server.add("a", b"a"), run_dir / to)
         assert failed.value.cause is FailureCause.REJECTED
 
     async def test_symlink_in_destination_path_is_not_followed(
-        self, transfer: Transfer, server: FileServer, run_dir: Path, tmp_path: Path
+        self, transfer: Transfer, server: TransferTestLocation, run_dir: Path, tmp_path: Path
     ) -> None:
         outside = tmp_path / "outside"
         outside.mkdir()
@@ -65,7 +67,7 @@ class BuiltInTransferSuite(TransferSuite):
         assert list(outside.iterdir()) == []
 
     async def test_symlink_at_destination_is_replaced_not_followed(
-        self, transfer: Transfer, server: FileServer, run_dir: Path, tmp_path: Path
+        self, transfer: Transfer, server: TransferTestLocation, run_dir: Path, tmp_path: Path
     ) -> None:
         victim = tmp_path / "victim"
         victim.write_bytes(b"mine")
@@ -75,7 +77,7 @@ class BuiltInTransferSuite(TransferSuite):
         assert not (run_dir / "a").is_symlink()
 
     async def test_directory_at_destination_fails_with_clear_error(
-        self, transfer: Transfer, server: FileServer, run_dir: Path
+        self, transfer: Transfer, server: TransferTestLocation, run_dir: Path
     ) -> None:
         (run_dir / "a").mkdir()
         with pytest.raises(TaskFailedError, match="directory") as failed:
@@ -84,7 +86,7 @@ class BuiltInTransferSuite(TransferSuite):
         assert list_files(run_dir) == []
 
     async def test_full_disk_reports_bytes_needed_and_leaves_no_partial_file(
-        self, transfer: Transfer, server: FileServer, small_disk: Path
+        self, transfer: Transfer, server: TransferTestLocation, small_disk: Path
     ) -> None:
         to = SiteLayout("tiny", small_disk).get_run_dir(RUN) / "big"
         with pytest.raises(TaskFailedError, match="the disk is full: 3000000 bytes are needed") as failed:
@@ -93,14 +95,14 @@ class BuiltInTransferSuite(TransferSuite):
         assert list_files(small_disk) == []
 
 
-async def assert_checksums_are_computed(transfer: DirectoryTransfer, server: FileServer) -> None:
+async def assert_checksums_are_computed(transfer: DirectoryCapableTransfer, server: TransferTestLocation) -> None:
     server.put_file("data", DATA)
     assert list(await transfer.compute_checksums(server.get_url(""), ["missing", "data"])) == [None, DIGEST]
 
 
-def make_directory_server(root: Path, prefix: str, **settings: object) -> FileServer:
+def make_directory_server(root: Path, prefix: str, **settings: object) -> TransferTestLocation:
     root.mkdir()
-    return FileServer(
+    return TransferTestLocation(
         lambda path: f"{prefix}{root}/{path}",
         lambda name, data: (root / name).write_bytes(data),
         settings,
@@ -108,8 +110,8 @@ def make_directory_server(root: Path, prefix: str, **settings: object) -> FileSe
     )
 
 
-def make_web_server(web: WebServer, scheme: str) -> FileServer:
-    return FileServer(
+def make_web_server(web: WebServer, scheme: str) -> TransferTestLocation:
+    return TransferTestLocation(
         lambda path: web.url(f"/{path}", scheme=scheme),
         lambda name, data: web.pages.update({f"/{name}": FakeResponse(data)}),
         {"stage_hosts": [f"127.0.0.1:{web.port}"]},
@@ -117,30 +119,32 @@ def make_web_server(web: WebServer, scheme: str) -> FileServer:
     )
 
 
-def make_ssh_server(sshd: SshServer, root: Path, scheme: str) -> FileServer:
+def make_ssh_server(sshd: SshServer, root: Path, scheme: str) -> TransferTestLocation:
     host = f"127.0.0.1:{sshd.port}"
     return make_directory_server(root, f"{scheme}://{host}", stage_sftp=[f"{host}{root}"], ssh=sshd.client)
 
 
 class TestFile(BuiltInTransferSuite):
     @pytest.fixture
-    def server(self, tmp_path: Path) -> FileServer:
+    def server(self, tmp_path: Path) -> TransferTestLocation:
         return make_directory_server(tmp_path / "data", "file:", stage_roots=[tmp_path / "data"])
 
-    async def test_checksums_are_computed(self, directories: DirectoryTransfer, server: FileServer) -> None:
+    async def test_checksums_are_computed(
+        self, directories: DirectoryCapableTransfer, server: TransferTestLocation
+    ) -> None:
         await assert_checksums_are_computed(directories, server)
 
 
 class TestHttp(BuiltInTransferSuite):
     @pytest.fixture
-    def server(self) -> Iterator[FileServer]:
+    def server(self) -> Iterator[TransferTestLocation]:
         with WebServer().serve() as web:
             yield make_web_server(web, "http")
 
 
 class TestHttps(BuiltInTransferSuite):
     @pytest.fixture
-    def server(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FileServer]:
+    def server(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TransferTestLocation]:
         authority = CertificateAuthority(tmp_path)
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
         with WebServer(authority.make_server_context("127.0.0.1")).serve() as web:
@@ -150,30 +154,34 @@ class TestHttps(BuiltInTransferSuite):
 @pytest.mark.ssh
 class TestSftp(BuiltInTransferSuite):
     @pytest.fixture
-    def server(self, tmp_path: Path) -> FileServer:
+    def server(self, tmp_path: Path) -> TransferTestLocation:
         return make_ssh_server(get_shared_sshd(), tmp_path / "data", "sftp")
 
-    async def test_checksums_are_computed(self, directories: DirectoryTransfer, server: FileServer) -> None:
+    async def test_checksums_are_computed(
+        self, directories: DirectoryCapableTransfer, server: TransferTestLocation
+    ) -> None:
         await assert_checksums_are_computed(directories, server)
 
 
 @pytest.mark.ssh
 class TestScp(BuiltInTransferSuite):
     @pytest.fixture
-    def server(self, tmp_path: Path) -> FileServer:
+    def server(self, tmp_path: Path) -> TransferTestLocation:
         return make_ssh_server(get_noisy_sshd("old", with_sftp=False), tmp_path / "data", "scp")
 
 
-class TestRunDirectory(TransferSuite):
+class TestRunDirectory(TransferTestSuite):
     @pytest.fixture
-    def server(self, run_dir: Path) -> FileServer:
-        return FileServer(str, lambda name, data: (run_dir / name).write_bytes(data), forbidden_url="../data")
+    def server(self, run_dir: Path) -> TransferTestLocation:
+        return TransferTestLocation(str, lambda name, data: (run_dir / name).write_bytes(data), forbidden_url="../data")
 
     @pytest.fixture
-    def transfer(self, run_files: RunDirectory) -> RunDirectory:
+    def transfer(self, run_files: RunDirectoryTransfer) -> RunDirectoryTransfer:
         return run_files
 
-    async def test_checksums_are_computed(self, directories: DirectoryTransfer, server: FileServer) -> None:
+    async def test_checksums_are_computed(
+        self, directories: DirectoryCapableTransfer, server: TransferTestLocation
+    ) -> None:
         await assert_checksums_are_computed(directories, server)
 
 
@@ -181,4 +189,4 @@ def test_built_in_transfers_have_documented_capabilities() -> None:
     classes = {scheme: TRANSFERS.load(scheme) for scheme in TRANSFERS.list_names()}
     assert list(classes) == ["file", "http", "https", "scp", "sftp"]
     assert [scheme for scheme in classes if issubclass(classes[scheme], WritableTransfer)] == ["file", "scp", "sftp"]
-    assert [scheme for scheme in classes if issubclass(classes[scheme], DirectoryTransfer)] == ["file", "sftp"]
+    assert [scheme for scheme in classes if issubclass(classes[scheme], DirectoryCapableTransfer)] == ["file", "sftp"]

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
-from warrener.client.executor import RemoteExecutor
+from warrener.client.blocking_function_calls import RemoteExecutor
 from warrener.core.errors import FailureCause, GatewayUnavailableError, InvalidWorkflowError
 
 ROOT = Path(__file__).parents[2]

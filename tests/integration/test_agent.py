@@ -22,16 +22,16 @@ from tests.support.servers.process import find_free_port
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
-from warrener.membership.base import Member, Membership, MemberStatus
+from warrener.membership.base import ClusterMembership, GossipMember, MemberStatus
 from warrener.membership.factory import open_membership
-from warrener.membership.serf.agent import AgentTimeouts, SerfAgentSupervisor, run_agent, run_configured_agent
+from warrener.membership.serf.agent import SerfAgentSupervisor, SerfAgentTimeouts, run_agent, run_configured_agent
 from warrener.membership.serf.agent_config import GossipAddress, SerfAgentConfig, parse_seed
 from warrener.messages.signing import create_keys
 
 pytestmark = pytest.mark.serf
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
-QUICK = AgentTimeouts(
+QUICK = SerfAgentTimeouts(
     check_interval_s=0.2, response_timeout_s=0.3, rejoin_interval_s=0.5, initial_backoff_s=0.05, max_backoff_s=0.2
 )
 
@@ -49,7 +49,7 @@ def get_address(agent: SerfAgentSupervisor) -> str:
 
 
 @asynccontextmanager
-async def connect_membership(url: str) -> AsyncIterator[Membership]:
+async def connect_membership(url: str) -> AsyncIterator[ClusterMembership]:
     membership = open_membership(url)
     try:
         yield membership
@@ -57,14 +57,16 @@ async def connect_membership(url: str) -> AsyncIterator[Membership]:
         await membership.close()
 
 
-async def wait_for_status(membership: Membership, name: str, status: MemberStatus, *, within_s: float = 20.0) -> None:
-    def seen(members: Iterable[Member]) -> bool:
+async def wait_for_status(
+    membership: ClusterMembership, name: str, status: MemberStatus, *, within_s: float = 20.0
+) -> None:
+    def seen(members: Iterable[GossipMember]) -> bool:
         return any(member.name == name and member.status is status for member in members)
 
     await wait_until(membership.list_members, seen, ignore=MembershipUnavailableError, timeout_s=within_s)
 
 
-async def list_alive_members(membership: Membership) -> set[str]:
+async def list_alive_members(membership: ClusterMembership) -> set[str]:
     try:
         return {member.name for member in await membership.list_members() if member.status is MemberStatus.ALIVE}
     except MembershipUnavailableError:
@@ -303,30 +305,30 @@ def test_seeds_are_parsed_with_and_without_ports():
 
 
 def test_member_name_is_stable_per_directory_and_host(tmp_path):
-    from warrener.membership.serf.agent_dir import AgentDirectory
+    from warrener.membership.serf.agent_dir import SerfAgentDirectory
 
-    directory = AgentDirectory(tmp_path)
+    directory = SerfAgentDirectory(tmp_path)
     name = directory.get_member_name("hare", Random(1))
     assert directory.get_member_name("hare", Random(2)) == name
     assert directory.get_member_name("doe", Random(2)).startswith("doe-")
 
 
 async def test_doctor_checks_supervised_agent(tmp_path, monkeypatch):
-    from warrener.core.findings import CheckStatus
+    from warrener.core.doctor_findings import DoctorCheckStatus
     from warrener_services.cli.doctor import membership as doctor
 
     settings = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
     (unready,) = await doctor.check_membership(settings)
-    assert unready.status is CheckStatus.FAULT
+    assert unready.status is DoctorCheckStatus.FAULT
     assert "gossip.key" in unready.message
     create_keys(tmp_path / "keys")
     (pending,) = await doctor.check_membership(settings)
     assert "no service has run an agent" in pending.message
     async with run_configured_agent(settings):
         well, *_ = await doctor.check_membership(settings)
-        assert well.status is CheckStatus.OK
+        assert well.status is DoctorCheckStatus.OK
     (gone,) = await doctor.check_membership(settings)
-    assert gone.status is CheckStatus.FAULT
+    assert gone.status is DoctorCheckStatus.FAULT
     monkeypatch.setenv("PATH", str(tmp_path))
     (no_serf,) = await doctor.check_membership(settings)
     assert "apt-get install serf" in no_serf.message

@@ -27,14 +27,14 @@ from warrener.core.errors import StoreUnavailableError
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.db.store import SqlStore, open_store
-from warrener.membership.base import Member, MemberStatus
+from warrener.membership.base import GossipMember, MemberStatus
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
 from warrener_services.gossip.alerting.processor import AlertProcessor
-from warrener_services.gossip.alerting.routes import load_alert_router
+from warrener_services.gossip.alerting.routing import load_alert_router
 from warrener_services.gossip.alerting.smtp import SmtpSender
-from warrener_services.gossip.snapshot import MembershipEvent, MembershipEventType
+from warrener_services.gossip.membership_events import MembershipEvent, MembershipEventType
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS"),
@@ -143,7 +143,8 @@ async def test_host_failure_is_emailed_within_seconds(testbed: AlertingTestbed, 
         processor.on_member_changes(
             [
                 MembershipEvent(
-                    MembershipEventType.FAILED, Member("host-1", MemberStatus.FAILED, "10.0.0.1:7946", {"site": "lab"})
+                    MembershipEventType.FAILED,
+                    GossipMember("host-1", MemberStatus.FAILED, "10.0.0.1:7946", {"site": "lab"}),
                 )
             ]
         )

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.servers.installation import LocalInstallation
 from tests.support.waiting import wait_until_sync
-from warrener.api.admin import PoolView
+from warrener.api.admin import WorkerPoolView
 from warrener.client.sync_client import Client
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
@@ -43,7 +43,7 @@ class AutoscalerTestbed:
             name, [sys.executable, "-m", "warrener_services.cli", "serve", "autoscaler"], WARRENER_WORKER=name
         )
 
-    def wait_for_pool(self, condition: Callable[[PoolView], bool], within_s: float = 60) -> PoolView:
+    def wait_for_pool(self, condition: Callable[[WorkerPoolView], bool], within_s: float = 60) -> WorkerPoolView:
         """Wait until the pool's status satisfies the condition, and return the status."""
         return wait_until_sync(self.client.list_pools, lambda pools: pools and condition(pools[0]), timeout_s=within_s)[
             0

@@ -16,12 +16,12 @@ import pytest
 from tests.support.waiting import wait_until
 from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, ProcessPoolHarness, make_compose_driver, open_process_pool
 from warrener.api.admin import WorkerView
-from warrener_plugins.autoscaler.config import CommandDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError
-from warrener_plugins.autoscaler.drivers.command import CommandDriver
+from warrener_plugins.autoscaler.config import ScriptPoolDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolDriver
+from warrener_plugins.autoscaler.drivers.scaling_script import ScriptPoolDriver
 
 
-async def wait_for_counts(driver: PoolDriver, working: int, leaving: int = 0) -> None:
+async def wait_for_counts(driver: WorkerPoolDriver, working: int, leaving: int = 0) -> None:
     async def reached() -> bool:
         worker_group = await driver.list_members()
         return (len(worker_group.active), len(worker_group.draining)) == (working, leaving)
@@ -29,7 +29,7 @@ async def wait_for_counts(driver: PoolDriver, working: int, leaving: int = 0) ->
     await wait_until(reached)
 
 
-async def wait_for_error(driver: PoolDriver) -> str:
+async def wait_for_error(driver: WorkerPoolDriver) -> str:
     """Wait until `list_members` raises an error, and return the error message."""
     text: list[str] = []
 
@@ -231,18 +231,20 @@ async def test_multi_kind_worker_is_matched_to_its_process(pool: ProcessPoolHarn
 async def test_command_driver_sets_and_reads_worker_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "jobs").write_text("0")
-    reported = CommandDriverConfig(argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}"))
-    driver = CommandDriver("jobs", reported)
+    reported = ScriptPoolDriverConfig(
+        argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}")
+    )
+    driver = ScriptPoolDriver("jobs", reported)
     assert (await driver.list_members()).count == 0
     await driver.scale(3, {})
     assert (await driver.list_members()).count == 3
     (tmp_path / "jobs").write_text("2\n")  # Simulate the death of one worker.
-    assert (await CommandDriver("jobs", reported).list_members()).count == 2
+    assert (await ScriptPoolDriver("jobs", reported).list_members()).count == 2
 
 
 @pytest.mark.parametrize("printed", ["many", "1 2", "", "²"])
 async def test_non_numeric_count_output_is_reported(printed: str) -> None:
-    driver = CommandDriver("jobs", CommandDriverConfig(argv=("true",), count=("echo", printed)))
+    driver = ScriptPoolDriver("jobs", ScriptPoolDriverConfig(argv=("true",), count=("echo", printed)))
     with pytest.raises(PoolDriverError, match=r"^`echo` printed .* instead of the number of workers$"):
         await driver.list_members()
 
@@ -256,7 +258,9 @@ async def test_non_numeric_count_output_is_reported(printed: str) -> None:
     ],
 )
 async def test_failing_command_is_reported_with_reason(argv: tuple[str, ...], description: str) -> None:
-    driver = CommandDriver("jobs", CommandDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=0.2)))
+    driver = ScriptPoolDriver(
+        "jobs", ScriptPoolDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=0.2))
+    )
     with pytest.raises(PoolDriverError) as caught:
         await driver.scale(1, {})
     assert description in str(caught.value)
@@ -268,7 +272,7 @@ async def test_failing_command_is_reported_with_reason(argv: tuple[str, ...], de
 async def test_children_of_timed_out_command_are_killed(tmp_path: Path, waits: str) -> None:
     text = tmp_path / "pid"
     argv = ("sh", "-c", f"sleep 60 & echo $! > {text}.new; mv {text}.new {text}; {waits}")
-    driver = CommandDriver("jobs", CommandDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=1)))
+    driver = ScriptPoolDriver("jobs", ScriptPoolDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=1)))
     with pytest.raises(PoolDriverError, match="did not finish within 1 s and was killed"):
         await driver.scale(1, {})
     pid = int(text.read_text())

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.worker_harness import LoopClock
 from warrener.broker.base import Message
-from warrener.broker.memory import MemoryBroker, MemoryNode
+from warrener.broker.memory import MemoryBroker, MemoryBrokerServer
 from warrener.broker.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
@@ -21,8 +21,8 @@ from warrener.messages.base import decode, encode
 from warrener.messages.control import AutoscalerStatus, QueueDemand, SchedulerDemand
 from warrener.messages.events import AlertMessage
 from warrener_plugins.autoscaler import service as turn
-from warrener_plugins.autoscaler.config import AutoscalerConfig, PoolConfig, ProcessDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
+from warrener_plugins.autoscaler.config import AutoscalerConfig, ProcessPoolDriverConfig, WorkerPoolConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers
 from warrener_plugins.autoscaler.service import AutoscalerService
 
 
@@ -43,9 +43,9 @@ class FakeDriver:
         self.may_list = asyncio.Event()
         self.may_list.set()
 
-    async def list_members(self) -> PoolMembers:
+    async def list_members(self) -> WorkerPoolMembers:
         await self.may_list.wait()
-        return PoolMembers(frozenset(str(number) for number in range(self.count)))
+        return WorkerPoolMembers(frozenset(str(number) for number in range(self.count)))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         if self.error:
@@ -58,14 +58,14 @@ class AutoscalerTestbed:
     """A broker with autoscaler services on it. The testbed publishes demand in place of a scheduler."""
 
     def __init__(self, tmp_path: Path) -> None:
-        self.node = MemoryNode()
+        self.node = MemoryBrokerServer()
         self.broker = MemoryBroker(self.node)
         self.rng = Random(1)
         self.settings = Settings(state=tmp_path, host="here")
         self._tasks: dict[str, tuple[asyncio.Task[None], MemoryBroker]] = {}
 
     def start(self, instance_name: str, driver: FakeDriver, *, every: str = "50ms") -> None:
-        pool = PoolConfig(serves=("job",), maximum=3, slots=1, processes=ProcessDriverConfig())
+        pool = WorkerPoolConfig(serves=("job",), maximum=3, slots=1, processes=ProcessPoolDriverConfig())
         rules = AutoscalerConfig(every=every, pools={"jobs": pool})
         broker = MemoryBroker(self.node)
         service = AutoscalerService(

@@ -14,7 +14,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 from warrener.core.ids import RunId, new_run_id
 from warrener.db.backup import restore_store
-from warrener.db.base import Installation
+from warrener.db.base import InstallationInfo
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
@@ -46,7 +46,7 @@ async def accept(settings: Settings, key: str) -> RunId:
     return run.id
 
 
-async def read_database(settings: Settings) -> tuple[list[str], Installation]:
+async def read_database(settings: Settings) -> tuple[list[str], InstallationInfo]:
     store = open_store(settings.store_url)
     installation = await store.migrate(shards=4)
     runs = await store.read(lambda tx: tx.runs.list(RunFilter()))

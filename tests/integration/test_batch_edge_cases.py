@@ -32,13 +32,13 @@ from warrener.targets.base import (
     JobStatusUnknown,
 )
 from warrener.targets.failover import FailoverLeaseDirectory
-from warrener.targets.host import CommandResult
+from warrener.targets.host_checks import HostCommandResult
 from warrener.targets.local import LocalTarget
-from warrener_plugins.hpc.batch import member
-from warrener_plugins.hpc.batch.base import BatchCommand, JobArray
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch import compute_node_script
+from warrener_plugins.hpc.batch.base import BatchSystemCommand, JobArray
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
+from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
-from warrener_plugins.hpc.batch.store import BatchStore
 from warrener_plugins.hpc.batch.target import BatchTarget
 from warrener_plugins.testing.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 
@@ -82,21 +82,23 @@ async def wait_until_running(target: BatchTarget, started: JobHandle) -> None:
     await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[started.ref]))
 
 
-class InterceptingRunner(LocalCommandRunner):
+class InterceptingRunner(LocalBatchCommandRunner):
     """A command runner that first offers each command to `instead`, and runs it only if `instead` returns None."""
 
-    def __init__(self, env: Mapping[str, str], instead: Callable[[BatchCommand[Any]], CommandResult | None]) -> None:
+    def __init__(
+        self, env: Mapping[str, str], instead: Callable[[BatchSystemCommand[Any]], HostCommandResult | None]
+    ) -> None:
         super().__init__(env)
         self._instead = instead
 
-    async def run(self, command: BatchCommand[Any]) -> Any:
+    async def run(self, command: BatchSystemCommand[Any]) -> Any:
         answer = self._instead(command)
         return await super().run(command) if answer is None else command.parse(answer)
 
 
-def respond_with_no_jobs(query: BatchCommand[Any]) -> CommandResult | None:
+def respond_with_no_jobs(query: BatchSystemCommand[Any]) -> HostCommandResult | None:
     """Respond to `squeue` like a controller that has lost all of its jobs."""
-    return CommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n") if query.argv[0] == "squeue" else None
+    return HostCommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n") if query.argv[0] == "squeue" else None
 
 
 def wrap_commands(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
@@ -117,14 +119,14 @@ async def test_pending_jobs_of_removed_batch_are_cancelled_only_by_their_own_sit
     for name, site in (("wr000000000001", "site"), ("wr000000000002", "another site")):
         gone = JobArray(name, tmp_path / site / "batches" / name, 2, "true", ["--hold"])
         gone.directory.mkdir(parents=True)
-        directories = BatchStore(Path(gone.directory.parent))
+        directories = JobArrayFileStore(Path(gone.directory.parent))
         directories.record_submitted(
-            name, (await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(gone))).id
+            name, (await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(gone))).id
         )
         directories.remove(name)
 
     async def held() -> set[str]:
-        rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
         assert not isinstance(rows, JobStatusUnknown)
         return {row.member.batch for row in rows if row.phase == "held"}
 
@@ -172,7 +174,7 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
         line = f"\n{number}_0|PENDING|PartitionTimeLimit||{stored.batch.name}"
         submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
     same_name = submit("--array=0", f"--job-name={stored.batch.name}")
-    rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+    rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not [row for row in rows if row.phase == "unschedulable"]
     await target.kill(started, "cancelled")
     await wait_for_end(target, started)
@@ -199,7 +201,7 @@ async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, make_tar
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until_running(target, started)
     (stored,) = target._store.iter_batches()
-    await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
     await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "log"))
     for _ in range(3):
         seen = await target.poll([started], 2 * FAST_TIMEOUTS.report_wait_s)
@@ -215,7 +217,7 @@ async def test_attempt_requeued_by_slurm_is_lost(slurm, make_target, job) -> Non
     await wait_until_running(target, started)
     (row,) = [
         row
-        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
         if row.phase == "running"
     ]
     slurm.run("scontrol", "requeuehold", row.id)
@@ -236,13 +238,13 @@ async def test_batch_is_removed_when_worker_restarts_between_cleanups(make_targe
 
 
 async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slurm, make_target, job, tmp_path) -> None:
-    loses = InterceptingRunner(slurm.env, lambda query: CommandResult(None) if query.argv[0] == "sbatch" else None)
+    loses = InterceptingRunner(slurm.env, lambda query: HostCommandResult(None) if query.argv[0] == "sbatch" else None)
     first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
     starting = [asyncio.create_task(start_job(first, job("true"), ref=ref)) for ref in refs(2)]
     await wait_until(lambda: batches(tmp_path))
     for item in starting:
         item.cancel()
-    full = CommandResult(1, stderr="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
+    full = HostCommandResult(1, stderr="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
     answers = [full]
     later = make_target(
         runner=InterceptingRunner(
@@ -288,9 +290,9 @@ async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, m
     (batches(tmp_path)[0] / "submitted").unlink()
     (first.get_attempt_dir(REF) / "owner").write_text("damaged")
 
-    def respond_without_job(query: BatchCommand[Any]) -> CommandResult | None:
+    def respond_without_job(query: BatchSystemCommand[Any]) -> HostCommandResult | None:
         return (
-            CommandResult(1, stderr="Slurm temporarily unable")
+            HostCommandResult(1, stderr="Slurm temporarily unable")
             if query.argv[0] == "sbatch"
             else respond_with_no_jobs(query)
         )
@@ -303,9 +305,9 @@ async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, m
 async def test_batches_are_split_to_fit_maximum_array_size(slurm, make_target, job, tmp_path) -> None:
     description = "sbatch: error: Batch job submission failed: Invalid job array specification"
 
-    def limit(query: BatchCommand[Any]) -> CommandResult | None:
+    def limit(query: BatchSystemCommand[Any]) -> HostCommandResult | None:
         sizes = [int(token.rpartition("-")[2]) + 1 for token in query.argv if token.startswith("--array=")]
-        return CommandResult(1, stderr=description) if sizes and sizes[0] > 3 else None
+        return HostCommandResult(1, stderr=description) if sizes and sizes[0] > 3 else None
 
     target = make_target(
         timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=InterceptingRunner(slurm.env, limit)
@@ -334,7 +336,7 @@ async def test_attempt_reported_lost_before_start_never_starts(slurm, make_targe
     assert isinstance(await wait_for_end(target, started), JobLost)
     (row,) = [
         row
-        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
         if row.phase == "held"
     ]
     slurm.run("scontrol", "release", row.batch_id)
@@ -382,7 +384,7 @@ async def test_prolog_failure_loses_only_affected_attempt(job, tmp_path) -> None
         assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == [0, 0]
         for start in started:
             await target.clean_up(start)
-        poll = partial(LocalCommandRunner(slurm.env).run, SlurmBatchSystem().build_status_command())
+        poll = partial(LocalBatchCommandRunner(slurm.env).run, SlurmBatchSystem().build_status_command())
         await wait_until(
             poll, lambda rows: all(row.phase == "ended" for row in rows)
         )  # Slurm completes a job only after the job has written its result.
@@ -413,7 +415,7 @@ async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, make
         await target.clean_up(started)
         assert not [
             row
-            for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+            for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
             if row.phase == "unschedulable"
         ]
     finally:
@@ -423,7 +425,7 @@ async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, make
 async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm, make_target, job) -> None:
     request: list[str] = []
 
-    def note(query: BatchCommand[Any]) -> None:
+    def note(query: BatchSystemCommand[Any]) -> None:
         if query.argv[0] == "sbatch":
             request.append(next((token for token in query.argv if token.startswith("--exclude")), ""))
 
@@ -441,7 +443,7 @@ async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm
 
 
 async def test_lost_scancel_is_retried(slurm, make_target, job) -> None:
-    lost = [CommandResult(None), CommandResult(None)]
+    lost = [HostCommandResult(None), HostCommandResult(None)]
     runner = InterceptingRunner(
         slurm.env, lambda request: lost.pop() if request.argv[0] == "scancel" and lost else None
     )
@@ -452,7 +454,7 @@ async def test_lost_scancel_is_retried(slurm, make_target, job) -> None:
     assert not lost
     assert not [
         row
-        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
         if row.phase == "waiting"
     ]
 
@@ -498,10 +500,10 @@ async def test_attempt_with_frozen_runner_is_cancelled_through_slurm(make_target
 # ── a controller that reverts to stale state ─────────────────────────────────────────────────────────────────────
 
 
-class StaleControllerRunner(LocalCommandRunner):
+class StaleControllerRunner(LocalBatchCommandRunner):
     """Imitates a controller that was killed before it saved its state, and so lists finished jobs as running."""
 
-    async def run(self, command: BatchCommand[Any]) -> Any:
+    async def run(self, command: BatchSystemCommand[Any]) -> Any:
         rows = await super().run(command)
         if command.argv[0] != "squeue" or isinstance(rows, JobStatusUnknown):
             return rows
@@ -544,7 +546,7 @@ async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm
 
 async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, make_target, job, tmp_path) -> None:
     hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
-    first = make_target(runner=LocalCommandRunner(wrap_commands(tmp_path / "bin", slurm.env, sbatch=hangs)))
+    first = make_target(runner=LocalBatchCommandRunner(wrap_commands(tmp_path / "bin", slurm.env, sbatch=hangs)))
     started = await start_job(first, job("true"))
     await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
     await first.kill(started, "cancelled")
@@ -558,7 +560,7 @@ async def test_replaced_worker_records_no_final_state(slurm, make_target, job, t
     old, new = FailoverLeaseDirectory(tmp_path / "failover"), FailoverLeaseDirectory(tmp_path / "failover")
     await old.acquire(1)
     failing_runner = InterceptingRunner(
-        slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None
+        slurm.env, lambda request: HostCommandResult(1) if request.argv[0] == "squeue" else None
     )
     first = make_target(failover_dir=old, runner=failing_runner)
     started = await start_job(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
@@ -617,13 +619,13 @@ async def test_site_banners_around_command_output_are_ignored(slurm, make_target
         tmp_path / "bin", slurm.env, **{command: noisy.format(f"/usr/bin/{command}") for command in commands}
     )
     slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
-    target = make_target(runner=LocalCommandRunner(env))
+    target = make_target(runner=LocalBatchCommandRunner(env))
     started = await start_job(target, job(*shell("sleep 1; exit 3")))
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
 async def test_empty_squeue_output_does_not_end_attempt(slurm, make_target, job, tmp_path) -> None:
-    silent = InterceptingRunner(slurm.env, lambda query: CommandResult(0) if query.argv[0] == "squeue" else None)
+    silent = InterceptingRunner(slurm.env, lambda query: HostCommandResult(0) if query.argv[0] == "squeue" else None)
     target = make_target(runner=silent, options=["--hold"])
     started = await start_job(target, job("true"))
     seen = await target.poll([started], 4 * FAST_TIMEOUTS.report_wait_s)
@@ -634,9 +636,9 @@ async def test_timed_out_command_leaves_no_process(slurm, tmp_path) -> None:
     env = wrap_commands(tmp_path / "bin", slurm.env, squeue='sleep 300 & echo $! > "$HOME/pid"; wait') | {
         "HOME": str(tmp_path)
     }
-    query = BatchCommand(("squeue",), lambda answer: answer, timeout_s=1)
+    query = BatchSystemCommand(("squeue",), lambda answer: answer, timeout_s=1)
     async with asyncio.timeout(20):
-        assert (await LocalCommandRunner(env).run(query)).code is None
+        assert (await LocalBatchCommandRunner(env).run(query)).code is None
     await wait_until(lambda: not is_alive(int(read_text_or_empty(tmp_path / "pid"))))
 
 
@@ -648,7 +650,9 @@ async def test_status_query_ignores_logname_variable(slurm, job, tmp_path, monke
 
 
 async def test_attempt_is_postponed_if_sbatch_is_missing(make_target, job) -> None:
-    answer = await make_target(runner=LocalCommandRunner({"PATH": "/nowhere"})).start(REF, job("true"), metadata="note")
+    answer = await make_target(runner=LocalBatchCommandRunner({"PATH": "/nowhere"})).start(
+        REF, job("true"), metadata="note"
+    )
     assert isinstance(answer, JobPostponed)
     assert "sbatch cannot be started" in answer.reason
 
@@ -675,7 +679,7 @@ def fill(directory: Path) -> None:
 
 
 async def test_disk_that_fills_during_submission_causes_no_error(slurm, job, small_disk) -> None:
-    def fills(query: BatchCommand[Any]) -> CommandResult | None:
+    def fills(query: BatchSystemCommand[Any]) -> HostCommandResult | None:
         if query.argv[0] == "sbatch":
             fill(small_disk)
         return None
@@ -708,7 +712,7 @@ async def test_claim_succeeds_if_nfs_reports_failure_for_successful_link(tmp_pat
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(os, "link", linked_before)
-    assert member.claim_attempt("first")
+    assert compute_node_script.claim_attempt("first")
     monkeypatch.setattr(os, "link", link)
-    assert not member.claim_attempt("second")
+    assert not compute_node_script.claim_attempt("second")
     assert [path.name for path in tmp_path.iterdir()] == ["owner"]

@@ -30,9 +30,9 @@ from warrener.targets.base import (
     JobStatusUnknown,
     Target,
 )
-from warrener.targets.host import CommandResult
-from warrener_plugins.hpc.batch.base import BatchCommand
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener.targets.host_checks import HostCommandResult
+from warrener_plugins.hpc.batch.base import BatchSystemCommand
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.testing.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 
@@ -79,7 +79,7 @@ async def test_frozen_controller_does_not_cause_duplicate_execution(slurm, targe
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
-class LostResponseRunner(LocalCommandRunner):
+class LostResponseRunner(LocalBatchCommandRunner):
     """A command runner that loses the response to the first `sbatch`. `arrives` sets whether Slurm receives it."""
 
     def __init__(self, env: Any, *, arrives: bool) -> None:
@@ -87,14 +87,14 @@ class LostResponseRunner(LocalCommandRunner):
         self.submitted, self._arrives = 0, arrives
         self.has_lost = asyncio.Event()
 
-    async def run(self, command: BatchCommand[Any]) -> Any:
+    async def run(self, command: BatchSystemCommand[Any]) -> Any:
         if command.argv[0] == "sbatch":
             self.submitted += 1
             if self.submitted == 1:
                 if self._arrives:
                     await super().run(command)
                 self.has_lost.set()
-                return command.parse(CommandResult(None))
+                return command.parse(HostCommandResult(None))
         return await super().run(command)
 
 
@@ -137,7 +137,7 @@ async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path
     started = await start_job(target, job(COUNTS))
     (batch,) = (tmp_path / "site" / "batches").glob("wr*")
     (stored,) = target._store.iter_batches()
-    await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
     assert (await wait_for_end(target, started)).exit_code == 0
     await wait_until(lambda: "is already claimed by another job" in (batch / "log").read_text())
     assert (await read_output(target, started))["stdout"] == "1\n"
@@ -240,7 +240,7 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     await wait_until(get_progress_message, lambda args: "is held in Slurm (JobHeldUser)" in args)
     (row,) = [
         row
-        for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
         if row.phase == "held"
     ]
     slurm.run("scontrol", "release", row.batch_id)
@@ -259,7 +259,7 @@ async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServe
     await wait_for(target, started, "is held in Slurm")
     sshd.drop_connections()
     sshd.start()
-    rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+    rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not isinstance(rows, JobStatusUnknown)
     slurm.run("scontrol", "release", next(row.batch_id for row in rows if row.phase in ("waiting", "held")))
     await wait_for_end(target, started)

@@ -13,7 +13,7 @@ import pytest
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.waiting import retry_until_success, wait_until
-from warrener.broker.base import Message, Subscription
+from warrener.broker.base import Message, QueueSubscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener.client.async_client import AsyncClient
@@ -64,7 +64,7 @@ def make_message(text: str) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def receive_until(subscription: Subscription, *expected: str) -> list[str]:
+async def receive_until(subscription: QueueSubscription, *expected: str) -> list[str]:
     """Receive and acknowledge messages until all wanted bodies have arrived, and return every body received."""
     seen: list[str] = []
     async with asyncio.timeout(10):

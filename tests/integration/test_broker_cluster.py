@@ -15,7 +15,7 @@ from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQCluster
 from tests.support.waiting import retry_until_success, wait_until
 from warrener.api.runs import RunRequest
-from warrener.broker.base import Message, Subscription
+from warrener.broker.base import Message, QueueSubscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.rabbitmq.connection import parse_broker_url
 from warrener.broker.topology import DEAD_LETTER_QUEUE, DISPATCH_EXCHANGE, get_dispatch_queue
@@ -105,7 +105,7 @@ async def test_endlessly_requeued_message_is_dead_lettered(amqp4_url: str) -> No
         await broker.close()
 
 
-async def requeue_forever(subscription: Subscription) -> None:
+async def requeue_forever(subscription: QueueSubscription) -> None:
     while True:
         await subscription.requeue(await subscription.receive(1))
 
@@ -149,7 +149,7 @@ async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbi
             confirmed.append(f"{name}.{number}")
             await asyncio.sleep(0.005)
 
-    async def consume(subscription: Subscription) -> None:
+    async def consume(subscription: QueueSubscription) -> None:
         while True:
             deliveries = await subscription.receive(100)
             seen.update(delivery.body.decode() for delivery in deliveries)

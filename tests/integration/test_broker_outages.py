@@ -21,7 +21,7 @@ from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.waiting import retry_until_success, wait_until
 from warrener.api.runs import RunRequest
-from warrener.broker.base import Message, Subscription
+from warrener.broker.base import Message, QueueSubscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener.client.async_client import AsyncClient
@@ -41,7 +41,7 @@ def make_message(text: str) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def receive_until(subscription: Subscription, *expected: str, within_s: float = 30) -> None:
+async def receive_until(subscription: QueueSubscription, *expected: str, within_s: float = 30) -> None:
     seen: set[str] = set()
     async with asyncio.timeout(within_s):
         while not seen >= set(expected):

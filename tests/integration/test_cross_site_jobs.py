@@ -20,11 +20,11 @@ from tests.support.servers.sshd import SshServer
 from tests.support.ssh import get_shared_sshd
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import FailureCause, UnavailableError
-from warrener.core.findings import CheckStatus
 from warrener.fs.code_package import build_package
 from warrener.messages.dispatches import RunSite
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener_plugins.hpc.remote.site_client import CrossSiteJob, RemoteSiteClient
 from warrener_services.cli.doctor.targets import check_target_host
@@ -71,7 +71,7 @@ class TwoSites:
 
     def make_cross_site_job(
         self, worker: JobExecutorHarness, script: str, *, timeout_s: float | None = None, **more: Any
-    ) -> Assignment:
+    ) -> AssignedAttempt:
         assignment = worker.make_assignment(script, **more)
         there = RunSite(name="east", site_dir_id=self.id[-4:], unreachable_timeout_s=timeout_s)
         assignment.dispatch = assignment.dispatch.model_copy(update={"run_site": there})
@@ -204,9 +204,9 @@ async def test_missing_or_wrong_site_address_is_rejected_before_job_starts(sites
 
 
 async def test_doctor_checks_connections_to_other_sites(sites: TwoSites) -> None:
-    assert (await check_target_host(sites.settings()))[-1].status is not CheckStatus.FAULT
+    assert (await check_target_host(sites.settings()))[-1].status is not DoctorCheckStatus.FAULT
     (sites.east.site.root / "site-id").unlink()
-    assert (await check_target_host(sites.settings()))[-1].status is CheckStatus.FAULT
+    assert (await check_target_host(sites.settings()))[-1].status is DoctorCheckStatus.FAULT
 
 
 @pytest.mark.parametrize("offered", [

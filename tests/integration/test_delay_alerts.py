@@ -18,13 +18,13 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.rows.alerts import ProcessedAlerts
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
-from warrener_services.gossip.alerting.delays import DelayMonitor, DelayThresholds
+from warrener_services.gossip.alerting.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 _rng = Random(1)
@@ -71,7 +71,7 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
     return run
 
 
-async def poll_and_store(monitor: DelayMonitor, store: SqlStore, **later: float) -> list[tuple[str, str, bool]]:
+async def poll_and_store(monitor: RunDelayMonitor, store: SqlStore, **later: float) -> list[tuple[str, str, bool]]:
     """Poll the monitor and store the new alerts, as the alert processor does."""
     now = NOW + timedelta(**later)
     found = await monitor.poll(now)
@@ -84,8 +84,8 @@ async def poll_and_store(monitor: DelayMonitor, store: SqlStore, **later: float)
     return [(alert.kind, alert.subject, alert.resolved) for alert, _ in found if alert.kind != AlertKind.BACKLOG]
 
 
-def make_monitor(store: SqlStore, backlog: int = 99) -> DelayMonitor:
-    return DelayMonitor(store, lambda: DelayThresholds(backlog, timedelta(hours=1)))
+def make_monitor(store: SqlStore, backlog: int = 99) -> RunDelayMonitor:
+    return RunDelayMonitor(store, lambda: DelayAlertThresholds(backlog, timedelta(hours=1)))
 
 
 async def test_missed_deadline_is_reported_once(store: SqlStore) -> None:
@@ -109,7 +109,7 @@ async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) ->
     def move(tx: Transaction) -> None:
         (row,) = tx.tasks.list_by_run(run)
         row.dispatched_at = NOW + timedelta(minutes=64)
-        tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, row.state, row.attempt)])))
+        tx.write(ChangeSet(tasks=TaskChanges(updated=[ConditionalTaskUpdate(row, row.state, row.attempt)])))
 
     await store.transact(move)
     assert await poll_and_store(monitor, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
@@ -118,7 +118,7 @@ async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) ->
 async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
     store: SqlStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.delays._PAGE_SIZE", 2)
+    monkeypatch.setattr("warrener_services.gossip.alerting.delay_alerts._PAGE_SIZE", 2)
     runs = [await add(store, 1) for _ in range(5)]
     monitor = make_monitor(store)
 
@@ -128,7 +128,7 @@ async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
     def move(tx: Transaction) -> None:
         (row,) = tx.tasks.list_by_run(runs[-1])
         row.dispatched_at = NOW + timedelta(minutes=70)
-        tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, row.state, row.attempt)])))
+        tx.write(ChangeSet(tasks=TaskChanges(updated=[ConditionalTaskUpdate(row, row.state, row.attempt)])))
 
     await store.transact(move)
     reported = [found for n in range(3) for found in await poll_and_store(monitor, store, minutes=71 + n)]
@@ -150,7 +150,7 @@ async def test_backlog_alert_repeats_periodically_and_resolves_at_half_threshold
         rows = tx.tasks.list_by_run(run)
         for row in rows[:6]:
             was, row.state = row.state, TaskState.RUNNING
-            tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, was, row.attempt)])))
+            tx.write(ChangeSet(tasks=TaskChanges(updated=[ConditionalTaskUpdate(row, was, row.attempt)])))
 
     await store.transact(start)
     assert await reported(minutes=12) == [True]

@@ -23,7 +23,7 @@ from tests.support.servers.sshd import SshServer
 from tests.support.ssh import get_noisy_sshd, replace_program
 from tests.support.waiting import wait_until
 from warrener.ssh.connections import SshConnectionPool
-from warrener.transfers.base import SourceFile
+from warrener.transfers.base import TransferSourceFile
 from warrener_plugins.scp.direct_copy import _build_from_option
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
@@ -57,7 +57,7 @@ class HostPair:
     def worker(self, allowed: Sequence[str] | None = None) -> SftpTransfer:
         return SftpTransfer(self.roots, self.hosts, allowed or self.allowed)
 
-    def counted(self, source: SourceFile) -> SourceFile:
+    def counted(self, source: TransferSourceFile) -> TransferSourceFile:
         def read(start: int) -> AsyncIterator[bytes]:
             self.relayed += 1
             return source.read(start)

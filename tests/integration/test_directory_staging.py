@@ -22,13 +22,13 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.transfers.base import SourceFile
-from warrener.transfers.paths import confine_path
+from warrener.transfers.base import TransferSourceFile
+from warrener.transfers.confined_paths import confine_path
 from warrener.transfers.receiver import IncomingFile
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.sftp.files import ResumableSftpFile
 
@@ -84,7 +84,7 @@ class StagingTestbed:
             run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
             body={"items": [{"from": source, "to": to, **more}]},
         )  # fmt: skip
-        self.assignment = Assignment(
+        self.assignment = AssignedAttempt(
             dispatch, self.site, "", InstanceId("b"), None, lambda _stream, text, _missing=0: self.printed.append(text)
         )
         output = await StageExecutor(self.transfers).execute(self.assignment)
@@ -276,7 +276,7 @@ async def test_partial_file_with_wrong_content_does_not_corrupt_large_file(
     data = os.urandom(20_000_000)
     (testbed.places["one"] / "large").write_bytes(data)
     sha256 = hashlib.sha256(data).hexdigest()
-    source = SourceFile("large", unread, len(data), sha256=sha256)
+    source = TransferSourceFile("large", unread, len(data), sha256=sha256)
     arrival = IncomingFile(source, confine_path(testbed.run, "arrived"), staged=False)
     arrival.write(os.urandom(5_000_000))
     arrival.close()

@@ -27,7 +27,7 @@ from warrener.membership.serf.agent import run_configured_agent
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import create_keys, decode_signed, read_signer, read_verifier
 from warrener_services.cli.doctor import membership as doctor
-from warrener_services.gossip.broadcast import (
+from warrener_services.gossip.discovery_and_config import (
     MAX_REPLY_BYTES,
     encode_discovery_reply,
     get_installation_addresses,

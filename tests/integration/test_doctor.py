@@ -25,7 +25,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.db import inspection, migrations
 from warrener.db.store import open_store
-from warrener_services.cli.doctor import backends
+from warrener_services.cli.doctor import broker_and_database
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.serf]
 
@@ -113,7 +113,7 @@ async def test_documented_broker_permissions_cause_no_fault(
     url = await asyncio.to_thread(
         rabbitmq.add_user, amqp_url, f"doctor-{user[:6]}", configure=configure, write=write, read=read
     )
-    found = await backends.check_broker(Settings(broker=url, host="hare"))
+    found = await broker_and_database.check_broker(Settings(broker=url, host="hare"))
     about = [finding for finding in found if finding.subject == "broker"]
     assert [finding.status for finding in about] == [may], about
     assert ("test message arrived" in about[0].message) == (may == "ok")

@@ -16,16 +16,16 @@ from tests.support.ssh import make_ssh_settings
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
-from warrener.core.findings import Finding
+from warrener.core.doctor_findings import DoctorFinding
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.failover import FailoverLeaseDirectory
-from warrener.targets.host import HostDiagnostics, evaluate_host
+from warrener.targets.host_checks import HostDiagnostics, evaluate_host
 from warrener.worker.failover import FailoverCoordinator
 from warrener_plugins.hpc.slurm_checks import evaluate_slurm_config
 from warrener_services.cli.doctor import targets as checks
 
 
-def text(findings: Iterable[Finding]) -> str:
+def text(findings: Iterable[DoctorFinding]) -> str:
     return "\n".join(f"{finding.status} {finding.subject}: {finding.message}" for finding in findings)
 
 

@@ -13,27 +13,27 @@ from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.environments.base import EnvironmentRequest
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.env_setup.builders.venv import VenvBuilder
-from warrener_services.env_setup.executor import EnvExecutor
+from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
 
 
-def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> Assignment:
+def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> AssignedAttempt:
     dispatch = Dispatch(
         run=RunId("0123456789abcdef"), n=0, attempt=1, task_name="env", workflow="w", task_kind=TaskKind.ENV,
         body=body,
     )  # fmt: skip
-    return Assignment(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
+    return AssignedAttempt(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
 
 
 async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    executor = EnvExecutor(SiteSettings(site_root=site.root))
+    executor = EnvironmentTaskExecutor(SiteSettings(site_root=site.root))
     printed: list[str] = []
     outputs = [await executor.execute(assignment(site, {"requirements": ["six==1.16.0"]}, printed)) for _ in range(2)]
     assert [output.pop("reused") for output in outputs] == [False, True]
@@ -67,13 +67,15 @@ async def test_unknown_manager_is_rejected_and_error_lists_known_ones(tmp_path: 
     with pytest.raises(
         TaskFailedError, match=r"No environment builder named 'conda' is installed \(installed: venv\)"
     ) as failed:
-        await EnvExecutor(SiteSettings(site_root=site.root)).execute(assignment(site, {"manager": "conda"}, []))
+        await EnvironmentTaskExecutor(SiteSettings(site_root=site.root)).execute(
+            assignment(site, {"manager": "conda"}, [])
+        )
     assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_cancelled_task_leaves_no_partial_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    executor = EnvExecutor(SiteSettings(site_root=site.root, venv_installer="pip"))
+    executor = EnvironmentTaskExecutor(SiteSettings(site_root=site.root, venv_installer="pip"))
     begun, printed = asyncio.Event(), []
     request = assignment(site, {"requirements": ["six==1.16.0"]}, [])
     request.log = lambda _stream, text: (printed.append(text), begun.set())

@@ -15,7 +15,7 @@ from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import AttemptRef, WorkerName
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import FullLogPage
 from warrener.targets.local import LocalTarget
 from warrener_services.gateway import full_logs

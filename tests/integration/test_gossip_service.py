@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.servers.serf import SerfAgent
 from tests.support.waiting import retry_until_success
-from warrener.broker.base import Broker, Message, Subscription
+from warrener.broker.base import Broker, Message, QueueSubscription
 from warrener.broker.factory import open_broker
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
@@ -31,7 +31,7 @@ async def running(settings: Settings, **parts: object):
         await asyncio.wait([service])
 
 
-async def wait_for_snapshot(listener: Subscription) -> list[str]:
+async def wait_for_snapshot(listener: QueueSubscription) -> list[str]:
     async with asyncio.timeout(30):
         while True:
             (delivery,) = await listener.receive(1)

@@ -21,14 +21,14 @@ from structlog.testing import capture_logs
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import find_free_port
 from tests.support.waiting import wait_until
-from warrener.broker.base import Delivery, QueueDeclaration
+from warrener.broker.base import BrokerDelivery, QueueDeclaration
 from warrener.broker.memory import MemoryBroker, MemorySubscription
 from warrener.config.settings import Settings
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreUnavailableError
+from warrener.runtime.broker_watchdog import BrokerWatchdog, BrokerWatchdogConfig
 from warrener.runtime.health import HealthChecker, HealthReport, open_health_socket, serve_health
-from warrener.runtime.watchdog import BrokerWatchdog, WatchdogConfig
 
-QUICK = WatchdogConfig(interval_s=0.02, lost_after_s=0.1, max_failures=3)
+QUICK = BrokerWatchdogConfig(interval_s=0.02, lost_after_s=0.1, max_failures=3)
 
 
 # ── the watchdog ────────────────────────────────────────────────────────────────────────────────────────────────
@@ -49,7 +49,7 @@ class StalledBroker(MemoryBroker):
         subscription = await super().subscribe(queues, prefetch=prefetch)
         take = subscription.receive
 
-        async def unresponsive(limit: int) -> Sequence[Delivery]:
+        async def unresponsive(limit: int) -> Sequence[BrokerDelivery]:
             await wait_until(
                 lambda: self._cured_after is not None and len(self.reconnects) >= self._cured_after, timeout_s=60
             )

@@ -14,9 +14,9 @@ from tests.support.transfers import open_transfers
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
-from warrener.fs.site import SiteLayout
-from warrener.transfers.base import SourceFile, Transfer
-from warrener.transfers.paths import confine_to_run_dir
+from warrener.fs.site_layout import SiteLayout
+from warrener.transfers.base import Transfer, TransferSourceFile
+from warrener.transfers.confined_paths import confine_to_run_dir
 from warrener_services.data_staging.input_cache import InputCache
 
 DATA = os.urandom(300_000)
@@ -44,7 +44,7 @@ class InputCacheTestbed:
         assert (there.path, there.sha256) == (str(to), sha256)
         return to.read_bytes()
 
-    def count(self, source: SourceFile) -> SourceFile:
+    def count(self, source: TransferSourceFile) -> TransferSourceFile:
         self.downloaded_bytes += (source.size_bytes or 0) * source.name.startswith("http") * (not source.seekable)
         return source
 

@@ -19,7 +19,7 @@ from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.messages.usage import RequestedResources
+from warrener.messages.usage_and_progress import RequestedResources
 from warrener.targets import attempt_dir, local
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.worker.attempt_runner import AttemptRunner

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
 from warrener.core.errors import FailureCause
-from warrener.core.posix import add_shell_fallback, build_script_command
+from warrener.core.shell_and_paths import add_shell_fallback, build_script_command
 
 HIDDEN_FAILURES = ["(exit 3)\necho done", "(exit 3) | cat"]
 

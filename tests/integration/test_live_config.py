@@ -29,7 +29,7 @@ from warrener.membership.serf.live_config import (
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import create_keys, encode_signed, read_signer, read_verifier
 from warrener.runtime.config_sync import apply_dynamic_config
-from warrener_services.gossip.broadcast import ConfigurationReader, broadcast_config
+from warrener_services.gossip.discovery_and_config import LiveConfigReader, broadcast_config
 
 WITHIN_S = 30.0
 
@@ -74,7 +74,7 @@ async def serf_at(settings: Settings) -> AsyncIterator[SerfMembership]:
 @pytest.mark.serf
 async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.membership.serf.live_config.POLL_INTERVAL_S", 0.3)
-    monkeypatch.setattr("warrener_services.gossip.broadcast.POLL_INTERVAL_S", 0.3)
+    monkeypatch.setattr("warrener_services.gossip.discovery_and_config.POLL_INTERVAL_S", 0.3)
     here = f"127.0.0.1:{find_free_port()}"
     keys = tmp_path / "keys"
     create_keys(keys)
@@ -134,7 +134,7 @@ async def test_config_version_increases_after_backup_is_restored(tmp_path: Path,
 
     async def read_config_after(changes: int) -> ConfigBroadcast:
         async with open_store(url) as store:
-            reader = ConfigurationReader(store, await store.migrate(shards=1))
+            reader = LiveConfigReader(store, await store.migrate(shards=1))
             for _ in range(changes):
                 await store.transact(lambda tx: tx.configuration.set("run_dir_retention", "1h", datetime.now(UTC)))
             return await reader.read()

@@ -16,15 +16,15 @@ from warrener.api.admin import WorkerView
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import get_control_queue
 from warrener.core.ids import WorkerName
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.membership.factory import open_membership
-from warrener.membership.tags import WorkerTag
+from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.base import decode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat
-from warrener.worker.host.tag_publisher import TagPublisher
-from warrener_services.gateway.registries import MemberRegistry
-from warrener_services.gossip.publisher import MembershipPublisher
+from warrener.worker.host.tag_publisher import GossipTagPublisher
+from warrener_services.gateway.cluster_status import GossipMemberRegistry
+from warrener_services.gossip.membership_publisher import MembershipPublisher
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
 pytestmark = [pytest.mark.serf, pytest.mark.slow]
@@ -38,7 +38,7 @@ class Listener:
     """Consumes the updates that the gossip service publishes, as a scheduler and a gateway do."""
 
     def __init__(self, broker: MemoryBroker) -> None:
-        self.registry, self.members = WorkerRegistry(), MemberRegistry()
+        self.registry, self.members = WorkerRegistry(), GossipMemberRegistry()
         self._broker = broker
         self._changed = asyncio.Condition()
 
@@ -127,15 +127,15 @@ async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
         listener.record_heartbeat("doe")
 
         beside = open_membership(agents[1].rpc_url)
-        tag = [WorkerTag(TaskKind.JOB, "up", "b1", 4, 4, site="local", load=0.0)]
-        tag_publisher = asyncio.create_task(TagPublisher(beside, WorkerName("job-a"), lambda: tag[0]).run())
+        tag = [WorkerGossipTag(TaskKind.JOB, "up", "b1", 4, 4, site="local", load=0.0)]
+        tag_publisher = asyncio.create_task(GossipTagPublisher(beside, WorkerName("job-a"), lambda: tag[0]).run())
 
         def free() -> int | None:
             worker = listener.members.add_gossip_status(listener.worker)
             return None if worker.tag is None else worker.tag.free
 
         await listener.until(lambda: free() == 4, within_s=UPDATE_TIMEOUT_S)
-        tag[0] = WorkerTag(TaskKind.JOB, "up", "b1", 1, 4, site="local", load=0.9)
+        tag[0] = WorkerGossipTag(TaskKind.JOB, "up", "b1", 1, 4, site="local", load=0.9)
         took["tag"] = await listener.until(lambda: free() == 1, within_s=UPDATE_TIMEOUT_S + 5)
         tag_publisher.cancel()
         await asyncio.wait([tag_publisher])

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 import warrener
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.waiting import retry_until_success, wait_until
-from warrener.broker.base import Delivery, Message, Subscription
+from warrener.broker.base import BrokerDelivery, Message, QueueSubscription
 from warrener.broker.factory import open_broker
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.rabbitmq.topology import rebind_queues
@@ -61,9 +61,11 @@ def make_message(text: str, key: str = "job", exchange: str = DISPATCH_EXCHANGE)
     return Message(exchange, key, "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
-async def receive_until(subscription: Subscription, *expected: str, within_s: float = 30) -> dict[str, Delivery]:
+async def receive_until(
+    subscription: QueueSubscription, *expected: str, within_s: float = 30
+) -> dict[str, BrokerDelivery]:
     """Receive messages until all wanted bodies have arrived, and return the latest delivery of each body."""
-    seen: dict[str, Delivery] = {}
+    seen: dict[str, BrokerDelivery] = {}
     async with asyncio.timeout(within_s):
         while not seen.keys() >= set(expected):
             for delivery in await subscription.receive(100):

@@ -21,8 +21,8 @@ from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
 from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import WorkerName
-from warrener.fs.site import SiteLayout
-from warrener_plugins.hpc.remote.channel import RpcChannel
+from warrener.fs.site_layout import SiteLayout
+from warrener_plugins.hpc.remote.rpc_channel import RpcChannel
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
 

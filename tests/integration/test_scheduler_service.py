@@ -24,33 +24,39 @@ from tests.support.waiting import wait_until
 from tests.support.worker_harness import ScriptedExecutor, run_forever
 from warrener.broker import topology
 from warrener.broker.base import Broker, Message, QueueDeclaration
-from warrener.broker.memory import MemoryBroker, MemoryNode
+from warrener.broker.memory import MemoryBroker, MemoryBrokerServer
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.core.clock import SystemClock
 from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError
-from warrener.core.ids import InstanceId, RunId, RunKey, WorkerName, get_run_shard
-from warrener.core.kinds import TaskKind
+from warrener.core.ids import InstanceId, RunId, RunIdempotencyKey, WorkerName, get_run_shard
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, CommandChanges, MessageChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import BrokerMessageChanges, ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
-from warrener.messages.base import AttemptModel, MessageBody, decode, encode
+from warrener.messages.base import AttemptMessagePart, MessageBody, decode, encode
 from warrener.messages.dispatches import DispatchBatch
-from warrener.messages.events import EventBatch
+from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
-from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
+from warrener.messages.signing import (
+    SIGNATURE_HEADER,
+    ClaimTokenKey,
+    DispatchSigner,
+    SchedulerKeys,
+    SubmissionSigningKey,
+)
 from warrener.messages.submissions import RunSubmission, SubmitMessage, SubmitReply
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.handlers import commands, polling
+from warrener_services.scheduler.handlers import database_polling, run_commands
 from warrener_services.scheduler.lifecycle import expansion as parts
 from warrener_services.scheduler.loop import publisher, retention, service
 from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
@@ -59,7 +65,9 @@ from warrener_services.scheduler.loop.service import SchedulerService
 from warrener_services.scheduler.state.run_times import MIN_RUN_TIME_S
 
 SHARDS = 2
-KEYS = SchedulerKeys(SubmitKey(b"s"), ClaimKey(b"c"), DispatchSigner(Ed25519PrivateKey.from_private_bytes(b"k" * 32)))
+KEYS = SchedulerKeys(
+    SubmissionSigningKey(b"s"), ClaimTokenKey(b"c"), DispatchSigner(Ed25519PrivateKey.from_private_bytes(b"k" * 32))
+)
 REAL = pytest.param("real", marks=[pytest.mark.rabbitmq, pytest.mark.postgresql])
 WITHIN_S = 30
 
@@ -158,7 +166,9 @@ class SchedulerTestbed:
 
     async def count_runs(self, keys: Sequence[str]) -> int:
         """Return how many of the keys have a run."""
-        return len(await self.store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", key) for key in keys])))
+        return len(
+            await self.store.read(lambda tx: tx.runs.get_by_keys([RunIdempotencyKey("me", key) for key in keys]))
+        )
 
     async def wait_for_dispatch(self, run: str) -> Any:
         """Wait for a dispatch of the run, and return it."""
@@ -179,7 +189,7 @@ class SchedulerTestbed:
                 deliveries = await self.events.receive(100)
                 await self.events.ack(deliveries)
                 for delivery in deliveries:
-                    for event in decode(delivery.kind, delivery.body, EventBatch).events:
+                    for event in decode(delivery.kind, delivery.body, StateChangeEventBatch).events:
                         if event.run == run and event.state != RunState.RUNNING:
                             return event.state
 
@@ -210,7 +220,7 @@ class SchedulerTestbed:
 @pytest.fixture(params=["light", REAL])
 async def testbed(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[SchedulerTestbed]:
     if request.param == "light":
-        node = MemoryNode()
+        node = MemoryBrokerServer()
         world = SchedulerTestbed(lambda: MemoryBroker(node), f"sqlite:///{tmp_path / 'store.db'}")
     else:
         url = request.getfixturevalue("amqp_url")
@@ -236,7 +246,7 @@ async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_
 
     @asynccontextmanager
     async def instance() -> AsyncIterator[SchedulerTestbed]:
-        world = SchedulerTestbed(partial(MemoryBroker, MemoryNode()), f"sqlite:///{tmp_path / 'store.db'}")
+        world = SchedulerTestbed(partial(MemoryBroker, MemoryBrokerServer()), f"sqlite:///{tmp_path / 'store.db'}")
         try:
             await world.begin()
             async with world.scheduler():
@@ -270,7 +280,7 @@ async def test_config_can_change_while_scheduler_runs(testbed: SchedulerTestbed)
 async def test_large_run_is_planned_outside_scheduler_loop(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (parts, commands):
+    for module in (parts, run_commands):
         monkeypatch.setattr(module, "LARGE_RUN_TASKS", 100)
     names = [f"t{n}" for n in range(4_500)]
 
@@ -280,7 +290,7 @@ async def test_large_run_is_planned_outside_scheduler_loop(
 
     async def send_command(what: CommandAction) -> None:
         command = NewRunCommand(run, what, await testbed.store.now())
-        await testbed.store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        await testbed.store.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
 
     async with testbed.scheduler(planning_runner=testbed.planning_process):
         await testbed.submit("large", names)
@@ -311,7 +321,7 @@ async def test_scheduling_resumes_after_database_or_broker_outage(testbed: Sched
             await testbed.wait_until_accepted("meanwhile")
         await testbed.complete_run("after")
     runs = await testbed.store.read(
-        lambda tx: tx.runs.get_by_keys([RunKey("me", key) for key in ("before", "meanwhile", "after")])
+        lambda tx: tx.runs.get_by_keys([RunIdempotencyKey("me", key) for key in ("before", "meanwhile", "after")])
     )
     assert len(runs) == 3
 
@@ -328,7 +338,7 @@ async def test_failing_message_is_dead_lettered_and_others_are_applied(
     monkeypatch.setitem(engine._MESSAGE_HANDLERS, ClaimBatch, fail)
     await testbed.submit("a")
     await testbed.broker.declare([topology.get_report_queue(0)])
-    await testbed.send("0", FakeWorker("w").claim(AttemptModel(run="0" * 16, n=0, attempt=1)))
+    await testbed.send("0", FakeWorker("w").claim(AttemptMessagePart(run="0" * 16, n=0, attempt=1)))
     await testbed.submit("b")
     async with testbed.scheduler():
         runs = await testbed.wait_until_accepted("a", "b")
@@ -500,7 +510,9 @@ async def test_second_scheduler_gets_its_share_and_takes_over_when_first_stops(t
 async def test_run_accepted_for_other_scheduler_is_dispatched_immediately(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(polling, "POLL_INTERVAL", timedelta(seconds=20))  # Too long for polling to find the run.
+    monkeypatch.setattr(
+        database_polling, "POLL_INTERVAL", timedelta(seconds=20)
+    )  # Too long for polling to find the run.
     async with testbed.scheduler("one"), testbed.scheduler("two"):
         await wait_for_leaders(testbed, {"one", "two"})
         for n in range(6):
@@ -586,11 +598,11 @@ async def test_large_outbox_is_sent_completely_in_batches(
     left = [
         (
             number % SHARDS,
-            Message(topology.EVENTS_EXCHANGE, "runs", EventBatch.KIND, b'{"events": []}', f"left-{number}"),
+            Message(topology.EVENTS_EXCHANGE, "runs", StateChangeEventBatch.KIND, b'{"events": []}', f"left-{number}"),
         )
         for number in range(35)
     ]
-    await testbed.store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(outgoing=left))))
+    await testbed.store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(outgoing=left))))
     async with testbed.scheduler():
         sent: set[str] = set()
         async with asyncio.timeout(WITHIN_S):

@@ -16,11 +16,11 @@ from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import InstanceId, RunId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.transfers.base import SourceFile
-from warrener.worker.executor import Assignment
+from warrener.transfers.base import TransferSourceFile
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 
 RUN = RunId("0123456789abcdef")
@@ -99,7 +99,7 @@ async def test_more_concurrent_copies_than_ssh_sessions_all_succeed(testbed: Scp
             run=RUN, n=number, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
             body={"items": [{"from": f"{testbed.url}/a", "to": f"{testbed.url}/{number}"}]},
         )  # fmt: skip
-        assignment = Assignment(dispatch, testbed.site, "", InstanceId("b"), None, lambda *_: None)
+        assignment = AssignedAttempt(dispatch, testbed.site, "", InstanceId("b"), None, lambda *_: None)
         await StageExecutor(testbed.transfers).execute(assignment)
 
     await asyncio.gather(*map(copy, range(11)))
@@ -113,7 +113,7 @@ async def test_disconnect_keeps_old_file_and_leaves_no_partial_file(testbed: Scp
         (await testbed.hosts.get_connection(("127.0.0.1", testbed.server.port))).abort()
 
     with pytest.raises(TaskFailedError):
-        await testbed.transfer.store(SourceFile("data", pieces), f"{testbed.url}/a")
+        await testbed.transfer.store(TransferSourceFile("data", pieces), f"{testbed.url}/a")
     await wait_until(testbed.is_untouched)
 
 

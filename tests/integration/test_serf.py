@@ -19,29 +19,36 @@ from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.errors import MembershipUnavailableError
-from warrener.membership.base import Member, MembershipChange, MemberStatus
+from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.membership import SerfMembership
-from warrener.membership.serf.rpc.client import EventStream, SerfClient
-from warrener.membership.serf.rpc.models import MemberEvent, OtherEvent, QueryAck, QueryEvent, QueryResponse, UserEvent
+from warrener.membership.serf.rpc.client import SerfClient, SerfEventStream
+from warrener.membership.serf.rpc.models import (
+    SerfMemberEvent,
+    SerfQueryAck,
+    SerfQueryEvent,
+    SerfQueryResponse,
+    SerfUserEvent,
+    UnknownSerfEvent,
+)
 from warrener.membership.serf.rpc.protocol import (
-    CommandRejectedError,
-    KeyRejectedError,
+    SerfCommandRejectedError,
     SerfConnectionError,
+    SerfKeyRejectedError,
     SerfProtocolError,
+    SerfStreamOverflowError,
     SerfTimeoutError,
-    StreamOverflowError,
 )
 from warrener.messages.base import decode, encode
-from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener_services.gossip.publisher import MembershipPublisher
-from warrener_services.gossip.snapshot import (
+from warrener_services.gossip.membership_events import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
     apply_membership_change,
 )
+from warrener_services.gossip.membership_publisher import MembershipPublisher
 
 pytestmark = pytest.mark.serf
 
@@ -84,7 +91,7 @@ async def test_user_events_arrive_unchanged(serf):
         stream = await serf.stream("user")
         await serf.send_event("deploy", b"\xff\x00payload")
         event = await anext(stream)
-    assert isinstance(event, UserEvent)
+    assert isinstance(event, SerfUserEvent)
     assert (event.name, event.payload, event.coalesce) == ("deploy", b"\xff\x00payload", False)
 
 
@@ -96,12 +103,12 @@ async def test_streams_filter_by_event_type_and_end_when_stopped(serf):
         await serf.set_tags({"free": "1"})
         assert (await anext(users)).name == "b"
         update = await anext(members)
-        assert isinstance(update, MemberEvent)
+        assert isinstance(update, SerfMemberEvent)
         assert (update.event, update.members[0].tags) == ("member-update", {"free": "1"})
         await serf.stop(users.seq)
         assert [event async for event in users] == []
         await serf.set_tags({}, delete=["free"])
-        assert isinstance(await anext(members), MemberEvent)
+        assert isinstance(await anext(members), SerfMemberEvent)
 
 
 async def test_query_is_received_answered_and_completed(serf_agent, serf):
@@ -109,12 +116,15 @@ async def test_query_is_received_answered_and_completed(serf_agent, serf):
         received = await other.stream("query")
         answers = await serf.query("where", b"\x00carrots", ack=True, within=timedelta(seconds=2))
         query = await anext(received)
-        assert isinstance(query, QueryEvent)
+        assert isinstance(query, SerfQueryEvent)
         assert (query.name, query.payload) == ("where", b"\x00carrots")
         await other.respond(query, b"invalid \xff bytes")
-        with pytest.raises(CommandRejectedError):
+        with pytest.raises(SerfCommandRejectedError):
             await other.respond(query, b"twice")
-        assert await answers.collect() == ((QueryAck("warren-1"),), (QueryResponse("warren-1", b"invalid \xff bytes"),))
+        assert await answers.collect() == (
+            (SerfQueryAck("warren-1"),),
+            (SerfQueryResponse("warren-1", b"invalid \xff bytes"),),
+        )
         assert [answer async for answer in answers] == []
 
 
@@ -123,7 +133,7 @@ async def test_filtered_query_can_end_without_responses(serf):
         soon = timedelta(milliseconds=300)
         assert await (await serf.query("where", nodes=["nobody"], within=soon)).collect() == ((), ())
         assert await (await serf.query("where", tags={"role": "hare"}, ack=True, within=soon)).collect() == ((), ())
-        with pytest.raises(CommandRejectedError, match="limit"):
+        with pytest.raises(SerfCommandRejectedError, match="limit"):
             await serf.query("where", b"x" * 1100)
     assert len(await serf.list_members()) == 1
 
@@ -139,23 +149,23 @@ async def test_cancelled_wait_for_event_loses_no_event(serf):
 
 
 async def test_rejection_includes_agent_error_and_connection_stays_usable(serf):
-    with pytest.raises(CommandRejectedError, match="refused tags: Encoded length of tags exceeds limit of 512"):
+    with pytest.raises(SerfCommandRejectedError, match="refused tags: Encoded length of tags exceeds limit of 512"):
         await serf.set_tags({"role": "x" * 600})
-    with pytest.raises(CommandRejectedError, match=r"refused join: .*connection refused$"):
+    with pytest.raises(SerfCommandRejectedError, match=r"refused join: .*connection refused$"):
         await serf.join([f"127.0.0.1:{find_free_port()}"])
     assert len(await serf.list_members()) == 1
 
 
 async def test_unknown_command_raises_error_instead_of_hanging(serf):
-    with pytest.raises(CommandRejectedError, match="Unsupported command"):
+    with pytest.raises(SerfCommandRejectedError, match="Unsupported command"):
         await serf._request("dig")
-    with pytest.raises((SerfConnectionError, CommandRejectedError)):
+    with pytest.raises((SerfConnectionError, SerfCommandRejectedError)):
         await serf._request("dig")
 
 
 @pytest.mark.parametrize("key", ["wrong", "", None])
 async def test_wrong_key_is_rejected_and_not_shown(serf_agent, key):
-    with pytest.raises(KeyRejectedError) as caught:
+    with pytest.raises(SerfKeyRejectedError) as caught:
         async with await SerfClient.connect("127.0.0.1", serf_agent.rpc_port, auth_key=key) as client:
             await client.list_members()
     assert "wrong" not in str(caught.value)
@@ -231,12 +241,12 @@ async def test_refused_connection_raises_error():
 
 async def test_slow_reader_gets_buffered_events_then_overflow_error(monkeypatch):
     monkeypatch.setattr("warrener.membership.serf.rpc.client._MAX_BUFFERED_RECORDS", 2)
-    stream = EventStream(seq=1)
+    stream = SerfEventStream(seq=1)
     for n in range(4):
-        stream.put(OtherEvent(f"e{n}"))
-    assert [await anext(stream), await anext(stream)] == [OtherEvent("e0"), OtherEvent("e1")]
+        stream.put(UnknownSerfEvent(f"e{n}"))
+    assert [await anext(stream), await anext(stream)] == [UnknownSerfEvent("e0"), UnknownSerfEvent("e1")]
     for _ in range(2):
-        with pytest.raises(StreamOverflowError, match="fetch the full state"):
+        with pytest.raises(SerfStreamOverflowError, match="fetch the full state"):
             await anext(stream)
 
 
@@ -273,7 +283,7 @@ class MembershipObserver:
         async with asyncio.timeout(within_s), self._changed:
             await self._changed.wait_for(lambda: condition(self))
 
-    async def wait_for_event(self, name: str, updates: MembershipEventType, *, within_s: float = 60.0) -> Member:
+    async def wait_for_event(self, name: str, updates: MembershipEventType, *, within_s: float = 60.0) -> GossipMember:
         await self.until(lambda listener: (name, updates) in listener.seen_events, within_s=within_s)
         return self.snapshot.members[name]
 
@@ -312,7 +322,7 @@ async def test_joins_tag_changes_failures_and_leaves_are_observed(tmp_path):
         assert await beside_third.join([first.address]) == 1
         joined = await listener.wait_for_event("second", MembershipEventType.JOINED)
         await listener.wait_for_event("third", MembershipEventType.JOINED)
-        assert joined == Member("second", MemberStatus.ALIVE, second.address, {"role": "job"})
+        assert joined == GossipMember("second", MemberStatus.ALIVE, second.address, {"role": "job"})
 
         beside_second = open_membership(second.rpc_url)
         await beside_second.set_tags({"free": "3", "role": None})
@@ -413,7 +423,7 @@ async def test_publisher_continues_across_agent_restart(tmp_path):
     )
 
     async def received(status: str, **tags: str) -> None:
-        expected = MemberInfo(name="lonely", status=status, address=agent.address, tags=tags)
+        expected = GossipMemberInfo(name="lonely", status=status, address=agent.address, tags=tags)
         while True:
             (delivery,) = await listener.receive(1)
             if expected in decode(delivery.kind, delivery.body, MembershipUpdate).members:

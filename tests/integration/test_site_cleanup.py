@@ -20,13 +20,13 @@ from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_run_id
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.runs import DefinitionRow, RunRow
+from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.store import open_store
-from warrener.fs.retention import RetentionPolicy, select_removals
+from warrener.fs.cleanup_policy import RetentionPolicy, select_removals
 from warrener.fs.safe_io import get_filesystem_time_s
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import decode, encode
-from warrener.messages.control import RunCompletion, RunCompletionRequest, RunCompletionResponse
+from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, create_keys, read_keys, read_verifier
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
 from warrener_services.job_submission.factory import create_provider
@@ -47,7 +47,7 @@ async def store_with_runs(url: str, states: dict[str, timedelta | None]) -> tupl
         )
         for n, (state, ago) in enumerate(states.items())
     ]  # fmt: skip
-    definition = DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)
+    definition = WorkflowDefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)
     await store.apply(lambda _: (None, ChangeSet(runs=RunChanges(definitions=[definition], new=runs))))
     return store, [run.id for run in runs]
 
@@ -114,7 +114,7 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
         request = decode(delivery.kind, delivery.body, RunCompletionRequest)
         body = encode(
             RunCompletionResponse(
-                token=token or request.token, completions=[RunCompletion(run=run, finished_ago_s=10**6)]
+                token=token or request.token, completions=[RunCompletionStatus(run=run, finished_ago_s=10**6)]
             )
         )
         headers = {SIGNATURE_HEADER: signer.sign(body)}
@@ -175,7 +175,7 @@ async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path)
     )
     await make_old_run_dir(there, run)
     answers, retention = (
-        iter([RunCompletion(run=run, finished_ago_s=1000), RunCompletion(run=run)]),
+        iter([RunCompletionStatus(run=run, finished_ago_s=1000), RunCompletionStatus(run=run)]),
         RetentionPolicy(older_than_s=0),
     )
     async with (

@@ -12,18 +12,18 @@ import pytest
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
 from warrener.targets.base import Job, JobLost, Target
-from warrener_plugins.hpc.batch.base import BatchCommand
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.base import BatchSystemCommand
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.testing.targets import ENV, REF, shell, start_job, wait_for_end
 
 KILLS_ITS_RUNNER = "kill -KILL $PPID"
 _LATE = FAST_TIMEOUTS._replace(report_wait_s=8.0)  # Accounting records lag by a few seconds.
 
 
-class PurgedJobsRunner(LocalCommandRunner):
+class PurgedJobsRunner(LocalBatchCommandRunner):
     """Imitates a controller that has purged all jobs that are not running, as it does minutes after they finish."""
 
-    async def run(self, command: BatchCommand[Any]) -> Any:
+    async def run(self, command: BatchSystemCommand[Any]) -> Any:
         answer = await super().run(command)
         is_poll = command.argv[0] == "squeue" and isinstance(answer, list)
         return [row for row in answer if row.phase == "running"] if is_poll else answer

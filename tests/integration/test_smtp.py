@@ -16,10 +16,10 @@ import pytest
 from tests.support.mail_server import PASSWORD, USER, CertificateAuthority, run_mail_server
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.cli.doctor import services as doctor
+from warrener_services.cli.doctor import gateway_and_mail as doctor
 from warrener_services.gossip.alerting import smtp as mailing
 from warrener_services.gossip.alerting.channels import SIGNATURE_HEADER, WebhookSender
-from warrener_services.gossip.alerting.routes import get_webhook_name
+from warrener_services.gossip.alerting.routing import get_webhook_name
 from warrener_services.gossip.alerting.smtp import SmtpSender
 
 pytestmark = [

@@ -19,7 +19,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.fs.secrets import read_secret
 from warrener.ssh.connections import SshConnectionPool
-from warrener_plugins.hpc.providers import SshProvider
+from warrener_plugins.hpc.providers import SshTargetProvider
 from warrener_plugins.hpc.remote import diagnostics
 from warrener_services.cli.host_keys import OfferedHostKey, pin_host_key, verify_and_pin_host_key
 from warrener_services.job_submission.factory import create_provider
@@ -37,7 +37,7 @@ def fingerprint() -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()[1]
 
 
-async def log_in(provider: SshProvider) -> None:
+async def log_in(provider: SshTargetProvider) -> None:
     (await provider.build_connector(module=diagnostics.__name__)()).close()
 
 

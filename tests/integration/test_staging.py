@@ -21,13 +21,13 @@ from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_size
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.transfers.base import FileStatus
-from warrener.worker.executor import Assignment
+from warrener.transfers.base import SensorFileStatus
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.http import HttpTransfer
 
@@ -52,12 +52,12 @@ def web() -> Iterator[WebServer]:
         yield server
 
 
-def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str]) -> Assignment:
+def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str]) -> AssignedAttempt:
     dispatch = Dispatch(
         run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
         body={"items": items},
     )  # fmt: skip
-    return Assignment(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
+    return AssignedAttempt(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
 
 
 # ── file: ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -544,8 +544,8 @@ async def test_sensor_waits_for_location_and_done_marker(
 
 
 class BucketTransfer(HttpTransfer):
-    async def stat(self, location: str) -> FileStatus:
-        return FileStatus(is_directory=False, size_bytes=7, version="etag")
+    async def stat(self, location: str) -> SensorFileStatus:
+        return SensorFileStatus(is_directory=False, size_bytes=7, version="etag")
 
 
 async def test_sensor_supports_schemes_whose_transfer_reports_status(

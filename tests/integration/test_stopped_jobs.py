@@ -18,9 +18,9 @@ from tests.support.waiting import wait_until
 from warrener.messages.reports import AttemptOutcome
 from warrener.targets import attempt_dir
 from warrener.targets.base import Job, JobLost, JobPostponed
-from warrener.targets.host import CommandResult
+from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.attempt_runner import AttemptRunner
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt
 from warrener_plugins.testing.targets import REF, cancel_all
 from warrener_services.job_submission import executor
@@ -48,7 +48,7 @@ class BlockedCall:
         return self._function(*given, **more)
 
 
-def cancel(assignment: Assignment, execution: asyncio.Task[Any]) -> None:
+def cancel(assignment: AssignedAttempt, execution: asyncio.Task[Any]) -> None:
     assignment.stop_reason = "cancelled"
     execution.cancel()
 
@@ -89,8 +89,8 @@ class FullQueueRunner:
 
     async def run(self, command):
         if command.argv[0] == "sbatch":
-            return command.parse(CommandResult(1, "", "sbatch: error: QOSMaxSubmitJobPerUserLimit"))
-        return command.parse(CommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n"))
+            return command.parse(HostCommandResult(1, "", "sbatch: error: QOSMaxSubmitJobPerUserLimit"))
+        return command.parse(HostCommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n"))
 
 
 async def test_stop_cancels_recovered_unsubmitted_attempt_while_slurm_is_full(tmp_path):

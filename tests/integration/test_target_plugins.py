@@ -13,15 +13,15 @@ import pytest
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.plugins import register_plugin
 from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, ok
 from warrener.core.errors import FailureCause, InvalidWorkflowError
-from warrener.core.findings import CheckStatus, Finding, ok
 from warrener.core.ids import AttemptRef, WorkerName
 from warrener.core.json_utils import Json, dump_json
-from warrener.fs.site import SiteLayout
-from warrener.targets.base import Job, JobFinished, JobHandle, JobStatus, OutputChunk, Target
+from warrener.fs.site_layout import SiteLayout
+from warrener.targets.base import Job, JobFinished, JobHandle, JobOutputChunk, JobStatus, Target
 from warrener.targets.provider import TargetProvider, TargetTypeConfig
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.targets_config import apply_targets, parse_targets_config
 from warrener_services.cli.doctor.targets import check_target, check_target_host
 from warrener_services.job_submission.factory import create_provider, open_executor
@@ -33,9 +33,9 @@ class EchoOutput:
     """The output of an `EchoTarget` job. Its result describes the job."""
 
     def __init__(self, job: Job) -> None:
-        self._job, self._chunks = job, [OutputChunk("stdout", " ".join(job.argv).encode())]
+        self._job, self._chunks = job, [JobOutputChunk("stdout", " ".join(job.argv).encode())]
 
-    def read(self, max_bytes: int) -> Sequence[OutputChunk]:
+    def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:
         chunks, self._chunks = self._chunks, []
         return chunks
 
@@ -89,7 +89,7 @@ class EchoProvider(TargetProvider):
     async def create_target(self) -> Target:
         return EchoTarget()
 
-    async def check(self) -> Sequence[Finding]:
+    async def check(self) -> Sequence[DoctorFinding]:
         return [ok("cluster", f"{self.settings.target_url} responds")]
 
 
@@ -104,7 +104,7 @@ def plan_job(target: Json, *argv: str) -> Json:
     definition = WorkflowDefinition.parse(
         {"workflow": "w", "tasks": {"t": {"job": {"argv": [*argv], "target": "cloud"}}}}
     )
-    plan = definition.plan({}, run=RunContext("0123456789abcdef", "ada"))
+    plan = definition.plan({}, run=RunAttributes("0123456789abcdef", "ada"))
     return apply_targets(plan, parse_targets_config({"targets": {"cloud": target}})).tasks[0].spec
 
 
@@ -153,12 +153,12 @@ async def test_local_target_rejects_job_with_config_of_another_type(tmp_path: Pa
 async def test_doctor_runs_checks_and_test_job_of_plugin(settings: Settings) -> None:
     assert await check_target_host(settings) == [ok("cluster", "echo://cluster responds")]
     *_, test_job = [finding async for finding in check_target(settings, job_timeout_s=30)]
-    assert (test_job.subject, test_job.status) == ("test job", CheckStatus.OK)
+    assert (test_job.subject, test_job.status) == ("test job", DoctorCheckStatus.OK)
 
 
 async def test_doctor_reports_missing_plugin(tmp_path: Path) -> None:
     (finding,) = await check_target_host(Settings(state=tmp_path, target_url="missing://cluster"))
-    assert finding.status is CheckStatus.FAULT
+    assert finding.status is DoctorCheckStatus.FAULT
     assert "No target type named 'missing' is installed" in finding.message
 
 

@@ -15,12 +15,12 @@ import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.base import EnvironmentRequest
-from warrener.workflow.spec.kinds import EnvSpec
+from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec
 from warrener_services.env_setup.builders.venv import InstallerChoice, VenvBuilder
 from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
 
 LOCK = "six==1.16.0 --hash=sha256:8abb2f1d86890a2dfb989f9a77cfcfd3e47c2a354b01111771326f8aa26e0254\n"
-SIX = EnvSpec.model_validate({"requirements": ["six==1.16.0"]})
+SIX = EnvironmentTaskSpec.model_validate({"requirements": ["six==1.16.0"]})
 BUILDERS: tuple[InstallerChoice, ...] = ("uv", "pip")
 
 
@@ -47,7 +47,7 @@ class Venvs:
     def __init__(self, envs: Path, **options: Any) -> None:
         self._store, self._builder = EnvironmentStore(envs), VenvBuilder(**options)
 
-    async def build(self, spec: EnvSpec, *, log: BuildOutput) -> BuiltEnvironment:
+    async def build(self, spec: EnvironmentTaskSpec, *, log: BuildOutput) -> BuiltEnvironment:
         request = EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python)
         return await self._store.get_or_build(self._builder, request, log=log)
 
@@ -106,7 +106,7 @@ async def test_environment_has_its_packages_and_is_reused(venvs: Venvs) -> None:
     assert built.path.name == built.digest[:32]
     assert any("six" in line for line in received.lines)
     again = await venvs.build(
-        EnvSpec.model_validate({"requirements": (" six==1.16.0 ",), "manager": "venv"}), log=received
+        EnvironmentTaskSpec.model_validate({"requirements": (" six==1.16.0 ",), "manager": "venv"}), log=received
     )
     assert again.reused
     assert (again.path, again.digest) == (built.path, built.digest)
@@ -143,7 +143,7 @@ async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: Venvs, name
 async def test_concurrent_builds_build_once(uv: Venvs) -> None:
     received = BuildOutput()
     async with asyncio.TaskGroup() as group:
-        building = [group.create_task(uv.build(EnvSpec.model_validate({}), log=received)) for _ in range(4)]
+        building = [group.create_task(uv.build(EnvironmentTaskSpec.model_validate({}), log=received)) for _ in range(4)]
     built = [item.result() for item in building]
     assert sorted(item.reused for item in built) == [False, True, True, True]
     assert len({item.path for item in built}) == 1
@@ -153,7 +153,7 @@ async def test_concurrent_builds_build_once(uv: Venvs) -> None:
 async def test_failed_build_reports_reason_and_leaves_no_files(venvs: Venvs, tmp_path: Path) -> None:
     requirement = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
     with pytest.raises(TaskFailedError, match="no compiler for rabbits") as failed:
-        await venvs.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+        await venvs.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
     assert list_environments(tmp_path / "envs") == []
 
@@ -162,22 +162,22 @@ async def test_build_does_not_see_worker_secrets(uv: Venvs, tmp_path: Path) -> N
     requirement = package(
         tmp_path / "curious", "open(os.path.join(os.path.dirname(__file__), 'seen'), 'w').write(str(dict(os.environ)))"
     )
-    await uv.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+    await uv.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
     seen = (tmp_path / "curious/seen").read_text()
     assert "UV_SYSTEM_CERTS" in seen
     assert "s3cr3t" not in seen
 
 
 async def test_lock_with_hashes_requires_hash_for_every_package(uv: Venvs, tmp_path: Path) -> None:
-    assert not (await uv.build(EnvSpec.model_validate({"lock": LOCK}), log=BuildOutput())).reused
+    assert not (await uv.build(EnvironmentTaskSpec.model_validate({"lock": LOCK}), log=BuildOutput())).reused
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
-        await uv.build(EnvSpec.model_validate({"lock": LOCK + "idna==3.10\n"}), log=BuildOutput())
+        await uv.build(EnvironmentTaskSpec.model_validate({"lock": LOCK + "idna==3.10\n"}), log=BuildOutput())
     assert len(list_environments(tmp_path / "envs")) == 1
 
 
 async def test_wrong_hash_in_lock_fails_build(venvs: Venvs, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
-        await venvs.build(EnvSpec.model_validate({"lock": LOCK.replace("8abb", "0000")}), log=BuildOutput())
+        await venvs.build(EnvironmentTaskSpec.model_validate({"lock": LOCK.replace("8abb", "0000")}), log=BuildOutput())
     assert list_environments(tmp_path / "envs") == []
 
 
@@ -188,7 +188,7 @@ async def test_cancelled_build_leaves_no_processes_or_files(venvs: Venvs, tmp_pa
         tmp_path / "slow", f"open({str(begun)!r}, 'w').write(str(os.getpid()))\nimport time\ntime.sleep(60)"
     )
     building = asyncio.create_task(
-        venvs.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+        venvs.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
     )
     backend = int(await asyncio.to_thread(begun.read_text))
     building.cancel()
@@ -256,7 +256,7 @@ async def test_build_waits_for_surviving_installer_of_killed_worker(uv: Venvs, t
     await killed.communicate()
 
     received = BuildOutput()
-    building = asyncio.create_task(uv.build(EnvSpec.model_validate(recipe), log=received))
+    building = asyncio.create_task(uv.build(EnvironmentTaskSpec.model_validate(recipe), log=received))
     await received.wait_for("waiting for it")
     held = await asyncio.to_thread(gate.open, "w")
     gate.unlink()
@@ -273,7 +273,9 @@ async def test_killed_installer_fails_build_and_leaves_no_files(uv: Venvs, tmp_p
         tmp_path / "slow",
         f"open({str(begun)!r}, 'w').write(str(os.getpgid(0)))\nimport time\ntime.sleep(60)",
     )
-    building = asyncio.create_task(uv.build(EnvSpec.model_validate({"requirements": [requirement]}), log=BuildOutput()))
+    building = asyncio.create_task(
+        uv.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+    )
     os.kill(int(await asyncio.to_thread(begun.read_text)), 9)
     with pytest.raises(TaskFailedError, match="killed by signal 9") as failed:
         await building
@@ -282,26 +284,26 @@ async def test_killed_installer_fails_build_and_leaves_no_files(uv: Venvs, tmp_p
 
 
 async def test_incomplete_or_broken_environment_is_rebuilt(uv: Venvs) -> None:
-    built = await uv.build(EnvSpec.model_validate({}), log=BuildOutput())
+    built = await uv.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())
     (built.path / ".complete").unlink()
     (built.path / "rest").touch()
-    again = await uv.build(EnvSpec.model_validate({}), log=BuildOutput())
+    again = await uv.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())
     assert not again.reused
     assert not (again.path / "rest").exists()
     again.python.unlink()
     again.python.symlink_to("/nonexistent/python")
-    assert not (await uv.build(EnvSpec.model_validate({}), log=BuildOutput())).reused
+    assert not (await uv.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())).reused
 
 
 async def test_missing_python_is_reported_and_not_downloaded(uv: Venvs) -> None:
     with pytest.raises(TaskFailedError, match=r"no Python 3\.30 on this host: install python3\.30") as failed:
-        await uv.build(EnvSpec.model_validate({"python": "3.30"}), log=BuildOutput())
+        await uv.build(EnvironmentTaskSpec.model_validate({"python": "3.30"}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
 
 
 async def test_python_version_is_found_on_path(uv: Venvs) -> None:
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    built = await uv.build(EnvSpec.model_validate({"python": version}), log=BuildOutput())
+    built = await uv.build(EnvironmentTaskSpec.model_validate({"python": version}), log=BuildOutput())
     assert run(built.python, "-c", "import sys; print('%d.%d' % sys.version_info[:2])") == version
 
 
@@ -318,9 +320,9 @@ def without_ensurepip(tmp_path: Path) -> str:
 async def test_pip_without_ensurepip_names_package_to_install(tmp_path: Path, without_ensurepip: str) -> None:
     venvs = Venvs(tmp_path / "envs", environ=os.environ, installer="pip", python=without_ensurepip)
     with pytest.raises(TaskFailedError, match="install python3-venv"):
-        await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())
+        await venvs.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())
 
 
 async def test_uv_builds_without_ensurepip(tmp_path: Path, without_ensurepip: str) -> None:
     venvs = Venvs(tmp_path / "envs", environ=os.environ, python=without_ensurepip)
-    assert not (await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())).reused
+    assert not (await venvs.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())).reused

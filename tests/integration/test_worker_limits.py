@@ -16,19 +16,19 @@ from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import SystemClock
 from warrener.core.errors import BrokerBlockedError
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
-from warrener.messages.dispatches import SlotLimit
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
+from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, LogChunk, ReportBatch
 from warrener.worker.attempt_runner import discard_log
-from warrener.worker.executor import Assignment
-from warrener.worker.instance import WorkerDependencies, WorkerInstance
+from warrener.worker.executor import AssignedAttempt
+from warrener.worker.instance import WorkerDependencies, WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, WorkerIdentity
-from warrener.worker.persistence.spool import DirectorySpool, SpoolEntry
+from warrener.worker.persistence.spool import DirectoryWorkerStorage, SpooledReport
 from warrener.worker.protocol import log_sender as printed
 from warrener.worker.protocol import reports as direct
 from warrener.worker.protocol.log_sender import LogSender
-from warrener.worker.protocol.reports import DirectReportSender
+from warrener.worker.protocol.reports import DirectCallReportSender
 from warrener.worker.results import build_success
 
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
@@ -49,15 +49,15 @@ class BlockedBroker(MemoryBroker):
         self.sent.append(message)
 
 
-def make_worker_instance(broker: Any) -> WorkerInstance:
-    return WorkerInstance(
+def make_worker_instance(broker: Any) -> WorkerInstanceContext:
+    return WorkerInstanceContext(
         IDENTITY, WorkerDependencies(broker, FakeScheduler().signer.get_verifier(), SystemClock(), Random(1))
     )
 
 
 def work(n: int, *, claimed: bool = False) -> ActiveAttempt:
     dispatch = FakeScheduler().make_dispatch(n, kind=TaskKind.CALL, app="demo")
-    assignment = Assignment(dispatch, SITE, "0" * 32, InstanceId("b"), None, discard_log)
+    assignment = AssignedAttempt(dispatch, SITE, "0" * 32, InstanceId("b"), None, discard_log)
     return ActiveAttempt(assignment, dispatch.ref, 0.0, claimed=claimed)
 
 
@@ -70,7 +70,7 @@ async def test_no_more_calls_are_accepted_while_too_many_reports_are_unsent(
     async with asyncio.TaskGroup() as tasks:
         instance = make_worker_instance(broker)
         instance.attach_task_group(tasks)
-        reports = DirectReportSender(instance, LogSender(instance), settled.append)
+        reports = DirectCallReportSender(instance, LogSender(instance), settled.append)
         for n in range(4):
             one = work(n)
             one.result = build_success("" if printed else "x" * 30_000, 0.1)
@@ -115,16 +115,16 @@ async def test_unsent_logs_of_all_attempts_share_one_buffer_limit(
     assert b"y" * 500 in broker.sent[-1].body
 
 
-def entry(n: int, output: str) -> SpoolEntry:
+def entry(n: int, output: str) -> SpooledReport:
     dispatch = FakeScheduler().make_dispatch(n)
     report = AttemptReport(
         run=dispatch.run, n=n, attempt=1, token="0" * 32, outcome=AttemptOutcome.SUCCEEDED, output=output
     )
-    return SpoolEntry(worker="w1", instance_id="b", report=report)  # type: ignore[arg-type]
+    return SpooledReport(worker="w1", instance_id="b", report=report)  # type: ignore[arg-type]
 
 
 async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path) -> None:
-    spool = DirectorySpool(small_disk / "spool")
+    spool = DirectoryWorkerStorage(small_disk / "spool")
     await spool.load()
     ballast = small_disk / "ballast"
     with pytest.raises(OSError, match="No space left"):
@@ -133,7 +133,7 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
     await scheduler.listen()
     with capture_logs() as logs:
         async with asyncio.timeout(20), WorkerHarness(scheduler, executor, SITE, spool=spool):
-            await scheduler.send_reply(limit=SlotLimit(slots=1, reason="a drain"))
+            await scheduler.send_reply(limit=WorkerSlotLimit(slots=1, reason="a drain"))
             await scheduler.next_heartbeat(lambda heartbeat: heartbeat.limit == 1)
             for n in range(2):
                 await scheduler.send_dispatches(scheduler.make_dispatch(n))
@@ -153,7 +153,7 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
 
 
 async def test_failed_spool_write_leaves_no_partial_file(small_disk: Path) -> None:
-    spool = DirectorySpool(small_disk / "spool")
+    spool = DirectoryWorkerStorage(small_disk / "spool")
     await spool.load()
     entries = [entry(n, "x" * 60_000) for n in range(20)]
     await spool.put(entries[:1])

@@ -16,7 +16,7 @@ import pytest
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.worker_harness import FakeScheduler
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.signing import create_keys, read_keys
 

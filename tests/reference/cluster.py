@@ -16,17 +16,17 @@ import httpx
 from tests.support.event_loop import InlineExecutorLoop
 from tests.support.scheduler_harness import SchedulerHarness, run_sync
 from warrener.api.base import API_PREFIX
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.messages.base import MessageBody
-from warrener.messages.control import WakeupMessage
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.admission_control import RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.submissions import validation
-from warrener_services.scheduler.engine import TickEffects
+from warrener_services.scheduler.engine import PostCommitActions
 from warrener_services.scheduler.events.processor import EventProcessor
 
 T = TypeVar("T")
@@ -71,7 +71,7 @@ class _CurrentGateway:
 @cache
 def _get_transport() -> httpx.ASGITransport:
     return httpx.ASGITransport(
-        create_app(_CurrentGateway(), tokens=TokenAuthenticator(""), rejections=RejectionLogger())
+        create_app(_CurrentGateway(), tokens=TokenAuthenticator(""), rejections=RejectedRequestLogger())
     )
 
 
@@ -113,7 +113,7 @@ class Cluster(SchedulerHarness):
         if method != "GET":
             self._event_processor_has_work |= self._gateway._wake_event_processor
             self._gateway._wake_event_processor = False
-            self.settle(WakeupMessage(shards=[*self.epochs], event_processor=True))
+            self.settle(SchedulerWakeupMessage(shards=[*self.epochs], event_processor=True))
         poll_s = _FIRST_POLL_S
         while not (await asyncio.wait([sending], timeout=poll_s))[0]:
             meanwhile(poll_s)
@@ -132,7 +132,7 @@ class Cluster(SchedulerHarness):
                 self._event_processor_has_work = due_at is not None and due_at <= self.now
                 if self._event_processor.shards_to_wake:
                     self._event_processor.shards_to_wake.clear()
-                    messages = (WakeupMessage(shards=[*self.epochs], event_processor=True),)
+                    messages = (SchedulerWakeupMessage(shards=[*self.epochs], event_processor=True),)
             if not messages and not self._event_processor_has_work and self.engine.state.next_poll_at > self.now:
                 return
         raise BusyLoopError(f"the scheduler is still busy after {_MAX_TICKS_AT_ONE_TIME} ticks without any input")
@@ -147,12 +147,14 @@ class Cluster(SchedulerHarness):
         self._event_processor = EventProcessor(self.store, lambda: self.now, self.config.shards, self.config.rng)
         self._event_processor_has_work = True
 
-    def deliver(self, *bodies: MessageBody | Delivery) -> TickEffects:
+    def deliver(self, *bodies: MessageBody | BrokerDelivery) -> PostCommitActions:
         effects = super().deliver(*bodies)
         self._after_tick()
         return effects
 
-    def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[TickEffects, ChangeSet]:
+    def _tick(
+        self, tx: Transaction, deliveries: list[BrokerDelivery], sent: list[str]
+    ) -> tuple[PostCommitActions, ChangeSet]:
         effects, changes = super()._tick(tx, deliveries, sent)
         self._event_processor_has_work |= effects.has_inbox_items
         return effects, changes

@@ -21,8 +21,8 @@ from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.events.journal import open_journal, publish_event
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
@@ -171,7 +171,7 @@ class Execution:
 
     def _command(self, what: CommandAction, **detail: Any) -> None:
         command = NewRunCommand(self.run, what, self.cluster.now, detail=dump_json(detail) if detail else None)
-        self.cluster.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        self.cluster.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
         self.cluster.advance_time(1)
         self.cluster.settle(self.worker.heartbeat())
 

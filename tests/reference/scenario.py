@@ -19,14 +19,14 @@ from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, 
 from tests.support.scheduler_harness import START, FakeWorker
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, TaskRef
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import MessageBody
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.events import StateChangeEvent
 from warrener.messages.reports import AttemptOutcome
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
-from warrener.workflow.spec.kinds import JobSpec
-from warrener_services.job_submission.launch import build_job
+from warrener.workflow.spec.task_kinds import JobSpec
+from warrener_services.job_submission.job_builder import build_job
 
 _SCHEDULE_EVERY_S = 10
 _MAX_IDLE_S = 120

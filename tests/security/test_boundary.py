@@ -10,8 +10,8 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
 from warrener.core.errors import FailureCause
 from warrener.core.field_types import MIN_DATETIME
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.runs import RunFilter
 from warrener.messages.base import decode
@@ -19,11 +19,11 @@ from warrener.messages.events import AlertMessage
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage
 from warrener.scheduling.alerts import AlertKind
-from warrener.workflow.planning import submission as submission_rules
+from warrener.workflow.planning import run_admission as submission_rules
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import SubmissionPlanner, build_run_row
+from warrener.workflow.planning.run_admission import SubmissionPlanner, build_run_row
 from warrener_services.scheduler import engine
-from warrener_services.scheduler.handlers import polling
+from warrener_services.scheduler.handlers import database_polling
 from warrener_services.scheduler.state.attempts import MAX_STALE_REPORTS
 from warrener_services.scheduler.tick import tick
 
@@ -157,7 +157,7 @@ def test_null_bytes_are_replaced_before_reaching_database(harness: SchedulerHarn
 def test_dead_letters_are_bounded_and_raise_one_incident(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(polling, "MAX_DEAD_LETTER_BYTES", 20_000)
+    monkeypatch.setattr(database_polling, "MAX_DEAD_LETTER_BYTES", 20_000)
     for _ in range(5):
         harness.deliver(*(harness.make_delivery(b"x" * 1_000, kind="rubbish/1") for _ in range(20)))
     harness.advance(seconds=2)

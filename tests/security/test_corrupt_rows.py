@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
 from warrener.core.errors import StoreUnavailableError
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.runs import RunFilter
 from warrener.db.tables import parse_headers

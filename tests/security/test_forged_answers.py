@@ -16,9 +16,9 @@ from tests.support.worker_harness import (
 )
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.errors import InvalidSettingsError
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
-from warrener.messages.dispatches import DuplicateWorkerNotice, ReportReceipt, SlotLimit, StopCommand
+from warrener.messages.dispatches import DuplicateWorkerNotice, ReportReceipt, StopAttemptCommand, WorkerSlotLimit
 from warrener.messages.reports import AttemptOutcome, ClaimBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 
@@ -42,14 +42,14 @@ def test_stop_and_limit_require_heartbeat_sequence_number() -> None:
         async with WorkerHarness(scheduler, executor, SITE) as instance:
             received = instance.service.heartbeats._seq
             ref = (await start_job(scheduler, executor, received)).claims[0]
-            stop = StopCommand(run=ref.run, n=ref.n, attempt=ref.attempt, reason="cancelled")
+            stop = StopAttemptCommand(run=ref.run, n=ref.n, attempt=ref.attempt, reason="cancelled")
             for guess in (None, 0, 1, 2**31):
-                await scheduler.send_reply(stops=[stop], limit=SlotLimit(slots=0), last_heartbeat_seq=guess)
+                await scheduler.send_reply(stops=[stop], limit=WorkerSlotLimit(slots=0), last_heartbeat_seq=guess)
             await asyncio.sleep(5)
             assert executor.stopped == []
             assert instance.service.accepts_work
             await scheduler.send_reply(
-                stops=[stop], limit=SlotLimit(slots=0), last_heartbeat_seq=instance.service.heartbeats._seq
+                stops=[stop], limit=WorkerSlotLimit(slots=0), last_heartbeat_seq=instance.service.heartbeats._seq
             )
             assert (await scheduler.next_report()).outcome is AttemptOutcome.CANCELLED
             assert not instance.service.accepts_work

@@ -15,16 +15,16 @@ import pytest
 from tests.support.complexity import is_superlinear
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import InvalidMessageError
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.messages.base import MAX_HELD_ATTEMPTS, decode
-from warrener.messages.control import AutoscalerStatus, MemberInfo, MembershipUpdate, SchedulerDemand
-from warrener.messages.heartbeats import HeldAttempt, LostQueue
+from warrener.messages.control import AutoscalerStatus, GossipMemberInfo, MembershipUpdate, SchedulerDemand
+from warrener.messages.heartbeats import DeletedQueueNotice, HeartbeatAttempt
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.fleet.quarantine import HostQuarantine
-from warrener_plugins.autoscaler.metrics import DemandTracker
-from warrener_services.gateway.registries import PoolRegistry
+from warrener_plugins.autoscaler.demand_tracker import DemandTracker
+from warrener_services.gateway.cluster_status import AutoscalerPoolRegistry
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
@@ -80,7 +80,7 @@ def test_restarted_worker_that_recovered_expired_attempt_is_sent_stop(
     harness.advance(seconds=36)
     later = FakeWorker(victim.name, TaskKind.JOB, instance_id="b2")
     harness.add_workers(later)
-    held = HeldAttempt(
+    held = HeartbeatAttempt(
         run=grant.run, n=grant.n, attempt=grant.attempt, token=grant.token, instance_id=victim.instance_id
     )
     harness.deliver(later.heartbeat(attempts=[held]))
@@ -233,13 +233,16 @@ def test_lost_queue_reports_are_limited_to_its_workers_and_throttled(
         harness.now += timedelta(seconds=0.1)
         harness.deliver(
             other_app_worker.heartbeat(
-                lost_queues=[LostQueue(task_queue="job", ago_s=0), LostQueue(task_queue="worker.job-a", ago_s=0)]
+                lost_queues=[
+                    DeletedQueueNotice(task_queue="job", ago_s=0),
+                    DeletedQueueNotice(task_queue="worker.job-a", ago_s=0),
+                ]
             )
         )
     assert harness.get_task(run).attempt == 1
     for _ in range(100):
         harness.now += timedelta(seconds=0.1)
-        harness.deliver(victim.heartbeat(lost_queues=[LostQueue(task_queue="job", ago_s=0)]))
+        harness.deliver(victim.heartbeat(lost_queues=[DeletedQueueNotice(task_queue="job", ago_s=0)]))
     assert 2 <= harness.get_task(run).attempt <= 4
 
 
@@ -300,7 +303,7 @@ def test_site_directories_and_instances_from_one_worker_are_bounded(
 
 
 def test_attempts_in_heartbeats_are_counted_but_not_stored(harness: SchedulerHarness) -> None:
-    held = [HeldAttempt(run="0" * 16, n=n, attempt=1, token=WRONG) for n in range(MAX_HELD_ATTEMPTS)]
+    held = [HeartbeatAttempt(run="0" * 16, n=n, attempt=1, token=WRONG) for n in range(MAX_HELD_ATTEMPTS)]
     fleet = harness.engine.state.fleet
     fleet.record_heartbeat(FakeWorker("evil", TaskKind.JOB).heartbeat(attempts=held), harness.now)
     assert [worker.attempts for worker in fleet.list_rows()] == [MAX_HELD_ATTEMPTS]
@@ -308,7 +311,7 @@ def test_attempts_in_heartbeats_are_counted_but_not_stored(harness: SchedulerHar
 
 
 def test_forged_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:
-    pools, tracker = PoolRegistry(), DemandTracker(0.0)
+    pools, tracker = AutoscalerPoolRegistry(), DemandTracker(0.0)
     for number in range(1_100):
         counts = {"minimum": 0, "maximum": 1, "desired": 1, "running": 1}
         pools.record_report(
@@ -359,7 +362,7 @@ def test_forged_members_are_bounded(harness: SchedulerHarness) -> None:
     fleet = harness.engine.state.fleet
     fleet.max_workers = 50
     for start in range(0, 500, 100):
-        members = [MemberInfo(name=f"m{number}", status="failed") for number in range(start, start + 100)]
+        members = [GossipMemberInfo(name=f"m{number}", status="failed") for number in range(start, start + 100)]
         harness.deliver(MembershipUpdate(members=members))
     assert len(fleet._failed_at) == 50
 

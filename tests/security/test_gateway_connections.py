@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.client.async_client import AsyncClient
-from warrener_services.gateway.middleware import connections
+from warrener_services.gateway.middleware import connection_limits
 
 TOKEN = "a-token-for-this-test-only-0123456789"
 HALF = b"GET /api/v1/runs HTTP/1.1\r\nHost: gateway\r\n"
@@ -36,7 +36,10 @@ def port() -> int:
 
 @pytest.fixture
 async def client(tmp_path: Path, port: int) -> AsyncIterator[AsyncClient]:
-    with mock.patch.object(connections, "IO_TIMEOUT_S", 1.0), mock.patch.object(connections, "_SWEEP_INTERVAL_S", 0.1):
+    with (
+        mock.patch.object(connection_limits, "IO_TIMEOUT_S", 1.0),
+        mock.patch.object(connection_limits, "_SWEEP_INTERVAL_S", 0.1),
+    ):
         async with run_gateway(make_settings(tmp_path, listen=f"http://127.0.0.1:{port}", token=TOKEN)) as client:
             yield client
 
@@ -63,7 +66,7 @@ async def test_client_can_open_100_concurrent_connections(client: AsyncClient, p
     headers = {"Authorization": f"Bearer {TOKEN}"}
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
         # A busy machine needs seconds for this many requests.
-        with mock.patch.object(connections, "IO_TIMEOUT_S", 60.0):
+        with mock.patch.object(connection_limits, "IO_TIMEOUT_S", 60.0):
             answers = await asyncio.gather(*(other.get("/api/v1/runs") for _ in range(100)))
     assert [answer.status_code for answer in answers] == [200] * 100
 
@@ -135,7 +138,7 @@ async def test_long_polls_do_not_count_against_idle_connections_per_address(clie
     seen = (await client.get_status(run.id)).etag
     waiting = {"wait_s": "1", "etag": seen}
     headers = {"Authorization": f"Bearer {TOKEN}"}
-    with mock.patch.object(connections, "MAX_PER_ADDRESS", 3):
+    with mock.patch.object(connection_limits, "MAX_PER_ADDRESS", 3):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as proxy:
             answers = await asyncio.gather(*(proxy.get(f"/api/v1/runs/{run.id}", params=waiting) for _ in range(12)))
     assert [answer.status_code for answer in answers] == [200] * 12
@@ -143,7 +146,7 @@ async def test_long_polls_do_not_count_against_idle_connections_per_address(clie
 
 async def test_client_sending_oversized_body_receives_413(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
-    with mock.patch.object(connections, "IO_TIMEOUT_S", 30.0):
+    with mock.patch.object(connection_limits, "IO_TIMEOUT_S", 30.0):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
             answer = await other.put("/api/v1/config/log", json={"value": "x" * 10_000_000})
             assert answer.status_code == 413

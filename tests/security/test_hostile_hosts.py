@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
 from warrener.core.errors import TaskFailedError
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import JobHandle, JobStatusUnknown
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_services.job_submission.file_stager import JobFileStager

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_worker_control_queue
-from warrener.core.kinds import MAX_OUTPUT_BYTES
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.messages.base import decode, encode
 from warrener.messages.sensors import SensorCheck, SensorCheckRequest, SensorCheckResponse, SensorResult
 from warrener_services.scheduler.events.conditions.base import SensorRequest

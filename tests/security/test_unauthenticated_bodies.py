@@ -10,9 +10,9 @@ import pytest
 from tests.support.gateway import TOKEN
 from warrener.core.errors import InvalidRequestError
 from warrener_services.gateway.events.callbacks import validate_output_json
-from warrener_services.gateway.middleware.admission_control import RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_guard import AsgiMessage, RequestGuardMiddleware
+from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.routes.events import public_router
 
 HEADERS = [(b"content-type", b"application/json"), (b"transfer-encoding", b"chunked")]
@@ -23,7 +23,7 @@ PART = {**LAST, "more_body": True}
 
 def make_middleware(app: AsyncMock) -> RequestGuardMiddleware:
     return RequestGuardMiddleware(
-        app, tokens=TokenAuthenticator(TOKEN), rejections=RejectionLogger(), open_routes=public_router.routes
+        app, tokens=TokenAuthenticator(TOKEN), rejections=RejectedRequestLogger(), open_routes=public_router.routes
     )
 
 

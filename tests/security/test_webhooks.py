@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.gateway import make_http_client, make_settings, run_gateway
-from warrener_services.gateway.events.webhook_signatures import BodyHmacSigner, StandardWebhookSigner
+from warrener_services.gateway.events.webhook_signatures import StandardWebhookSigner, WebhookBodySigner
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 KEY = b64decode(SECRET.removeprefix("whsec_"))
@@ -45,8 +45,8 @@ async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_acc
             (2, timed.build_headers(b"2", now - timedelta(minutes=6)), 401),
             (2, {**timed.build_headers(b"2", now), "webhook-id": "other"}, 401),
             (2, {**timed.build_headers(b"2", now), "webhook-timestamp": "9" * 5_000}, 401),
-            (2, BodyHmacSigner(KEY).build_headers(b"2", now), 401),
-            (2, BodyHmacSigner(SECRET.encode()).build_headers(b"2", now), 401),
+            (2, WebhookBodySigner(KEY).build_headers(b"2", now), 401),
+            (2, WebhookBodySigner(SECRET.encode()).build_headers(b"2", now), 401),
             (2, timed.build_headers(b"2", now), 202),
         ]:
             answer = await sender.post("/api/v1/hooks/s", json=event, headers=headers)

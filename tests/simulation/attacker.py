@@ -17,7 +17,7 @@ from typing import Any
 from warrener.broker.base import Message
 from warrener.broker.topology import DEAD_LETTER_EXCHANGE
 from warrener.core.ids import new_token
-from warrener.messages.dispatches import DispatchBatch, SchedulerReply
+from warrener.messages.dispatches import DispatchBatch, SchedulerReplyToWorker
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.submissions import SubmitMessage
@@ -132,7 +132,7 @@ class BrokerAttacker:
             DispatchBatch.KIND,
             SubmitMessage.KIND,
             ClaimBatch.KIND,
-            SchedulerReply.KIND,
+            SchedulerReplyToWorker.KIND,
             Heartbeat.KIND,
             *_TOKEN_FIELDS,
         ):

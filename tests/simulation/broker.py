@@ -18,8 +18,8 @@ from tests.simulation.faults import FaultRates
 from tests.simulation.loop import CURRENT_PROCESS, SimProcess
 from tests.simulation.trace import Trace
 from tests.support.scheduler_harness import run_sync
-from warrener.broker.base import Delivery, Message, QueueDeclaration, QueueLostCallback
-from warrener.broker.memory import MemoryBroker, MemoryNode, MemorySubscription, deliver
+from warrener.broker.base import BrokerDelivery, Message, QueueDeclaration, QueueLostCallback
+from warrener.broker.memory import MemoryBroker, MemoryBrokerServer, MemorySubscription, deliver
 from warrener.broker.validation import build_unroutable_error, check_publishable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
@@ -32,7 +32,7 @@ class SimBrokerServer:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, rng: Random, faults: FaultRates, trace: Trace) -> None:
         self.loop, self.rng, self.faults, self.trace = loop, rng, faults, trace
-        self.node = MemoryNode()
+        self.node = MemoryBrokerServer()
         self.up = True
         self.connections: list[SimBroker] = []
         self.attacker = BrokerAttacker(rng)
@@ -267,7 +267,7 @@ class SimSubscription:
         replaced, self._replaced = self._replaced, asyncio.Event()
         replaced.set()
 
-    async def receive(self, limit: int) -> Sequence[Delivery]:
+    async def receive(self, limit: int) -> Sequence[BrokerDelivery]:
         while not self._closed:
             assert self._inner is not None
             replaced = self._replaced
@@ -277,7 +277,7 @@ class SimSubscription:
                 await replaced.wait()
         raise BrokerUnavailableError("this simulated subscription was closed")
 
-    async def ack(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[BrokerDelivery]) -> None:
         some = list(deliveries)
         if not some:
             return
@@ -288,7 +288,7 @@ class SimSubscription:
         if inner is not None and not self._closed:
             await inner.ack(some)
 
-    async def requeue(self, deliveries: Iterable[Delivery]) -> None:
+    async def requeue(self, deliveries: Iterable[BrokerDelivery]) -> None:
         if self._inner is not None:
             await self._inner.requeue(deliveries)
 

@@ -26,22 +26,22 @@ from warrener.core.errors import (
     StoreRejectedError,
     StoreUnavailableError,
 )
-from warrener.core.ids import RunId, RunKey, new_token
+from warrener.core.ids import RunId, RunIdempotencyKey, new_token
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
-from warrener.db.rows.suspensions import SuspensionRow
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.db.rows.suspensions import PauseOrDrainRow
 from warrener.messages.base import MessageBody, decode, encode
-from warrener.messages.control import WakeupMessage
-from warrener.messages.signing import SIGNATURE_HEADER, SubmitKey
+from warrener.messages.control import SchedulerWakeupMessage
+from warrener.messages.signing import SIGNATURE_HEADER, SubmissionSigningKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import SubmissionPlanner, build_definition_row
-from warrener_services.gateway.admission import validate_submission
+from warrener.workflow.planning.run_admission import SubmissionPlanner, build_definition_row
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes import revisions
+from warrener_services.gateway.routes import run_revisions
+from warrener_services.gateway.submission_admission import validate_submission
 
 OWNER = "tester"
 _REPLIES = QueueDeclaration("replies.client", exclusive=True)
@@ -52,7 +52,7 @@ class SimClient:
 
     def __init__(
         self, broker: SimBroker, store: SimStore, checks: InvariantChecker,
-        *, key: SubmitKey, rng: Random, trace: Trace, clock: Any, shards: int,
+        *, key: SubmissionSigningKey, rng: Random, trace: Trace, clock: Any, shards: int,
     ) -> None:  # fmt: skip
         self._broker, self._store, self._key, self._checks = broker, store, key, checks
         self._rng, self._trace, self._now, self._shards = rng, trace, clock.now, shards
@@ -115,9 +115,9 @@ class SimClient:
         """Accept a run by writing it to the store, as the gateway does."""
 
         def add(tx: Transaction) -> RunId:
-            known = tx.runs.get_by_keys([RunKey(OWNER, key)])
+            known = tx.runs.get_by_keys([RunIdempotencyKey(OWNER, key)])
             if known:
-                return known[RunKey(OWNER, key)].id
+                return known[RunIdempotencyKey(OWNER, key)].id
             request = RunSubmission(key=key)
             row = SubmissionPlanner(definition).create_run(
                 OWNER, request, now=self._now(), shards=self._shards, rng=self._rng, project="default"
@@ -128,7 +128,9 @@ class SimClient:
         run = await self._write(add)
         self._checks.record_acceptance(OWNER, key, run)
         await self._publish(
-            self._message(CONTROL_EXCHANGE, "wake", WakeupMessage(shards=list(range(self._shards))), durable=False)
+            self._message(
+                CONTROL_EXCHANGE, "wake", SchedulerWakeupMessage(shards=list(range(self._shards))), durable=False
+            )
         )
 
     # ── Operator commands ────────────────────────────────────────────────────────────────────────────────────
@@ -186,24 +188,24 @@ class SimClient:
         # unavailable.
         with suppress(ConflictError, InvalidWorkflowError, StoreUnavailableError):
             if action == "change":
-                await revisions.change(run, ChangeRunRequest(params={"p": number}), self._gateway)
+                await run_revisions.change(run, ChangeRunRequest(params={"p": number}), self._gateway)
             else:
                 more = {f"more-{number}": {"call": {"function": "app.f"}, "needs": [task]}}
-                await revisions.add(run, AddTasksRequest(workflow={"tasks": more}, reason=min(more)), self._gateway)
+                await run_revisions.add(run, AddTasksRequest(workflow={"tasks": more}, reason=min(more)), self._gateway)
 
     async def rescue(self, key: str, workflow: dict[str, Any]) -> None:
         """Submit a rescue run that does the remaining work of a failed or cancelled run."""
-        run, name = self._checks.accepted.get((OWNER, key)), RunKey(OWNER, f"{key}-rescued")
+        run, name = self._checks.accepted.get((OWNER, key)), RunIdempotencyKey(OWNER, f"{key}-rescued")
         if run is None or self._checks.get_run_state(run) not in ("failed", "cancelled"):
             return
         self._trace.add("client", "rescue", run)
         with suppress(ConflictError, StoreUnavailableError):
-            file = await revisions.get_rescue_file(run, self._gateway)
+            file = await run_revisions.get_rescue_file(run, self._gateway)
             body = dump_json({"workflow": workflow, "owner": OWNER, "key": name.key, "rescue": file})
             new = await validate_submission(self._gateway, "default", body.encode())
             changes = ChangeSet(
                 runs=RunChanges(definitions=[new.definition], new=[*new.rows]),
-                commands=CommandChanges(new=[*new.commands]),
+                commands=RunCommandChanges(new=[*new.commands]),
             )
             await self._write(lambda tx: tx.runs.get_by_keys([name]) or tx.write(changes))
             self._checks.record_acceptance(OWNER, name.key, new.rows[0].id)
@@ -220,7 +222,9 @@ class SimClient:
     async def send_command(self, run: str, action: CommandAction, detail: str | None = None) -> None:
         await self._write(
             lambda tx: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(RunId(run), action, self._now(), None, detail)]))
+                ChangeSet(
+                    commands=RunCommandChanges(new=[NewRunCommand(RunId(run), action, self._now(), None, detail)])
+                )
             )
         )
 
@@ -234,7 +238,7 @@ class SimClient:
         await producers.send_events(self._gateway, self._rng)
 
     async def drain(self, worker: str) -> None:
-        await self._write(lambda tx: tx.suspensions.set(SuspensionRow("worker", worker, "somebody", "", self._now())))
+        await self._write(lambda tx: tx.suspensions.set(PauseOrDrainRow("worker", worker, "somebody", "", self._now())))
 
     async def undrain(self, worker: str) -> None:
         await self._write(lambda tx: tx.suspensions.delete("worker", worker))

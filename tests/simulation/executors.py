@@ -20,11 +20,11 @@ from tests.support.random_workflows import make_item_page
 from tests.support.spool import MemorySpool
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.worker.executor import Assignment
-from warrener.worker.persistence.spool import SpoolEntry
+from warrener.worker.executor import AssignedAttempt
+from warrener.worker.persistence.spool import SpooledReport
 
 FAILING_EXIT, CONTINUE_EXIT = 3, 85
 
@@ -44,7 +44,7 @@ class Execution:
     worker: str
     process: SimProcess | None
     """The process that executes the attempt, or `None` if a job runner does."""
-    assignment: Assignment | None
+    assignment: AssignedAttempt | None
     key: str | None = None
     """The cache key, if any. It is also `None` if `on_lost` allows the attempt to outlive its lease."""
 
@@ -70,7 +70,7 @@ class ExecutionLog:
         """Called with each dispatch when its execution begins."""
 
     def begin(
-        self, dispatch: Dispatch, worker: str, process: SimProcess | None, assignment: Assignment | None
+        self, dispatch: Dispatch, worker: str, process: SimProcess | None, assignment: AssignedAttempt | None
     ) -> Execution:
         self.on_dispatch(dispatch)
         ref = dispatch.ref
@@ -203,7 +203,7 @@ class SimInProcessExecutor:
     def __init__(self, kind: TaskKind, worker: str, executions: ExecutionLog, rng: Random) -> None:
         self.kind, self._worker, self._executions, self._rng = kind, worker, executions, rng
 
-    async def execute(self, assignment: Assignment) -> Any:
+    async def execute(self, assignment: AssignedAttempt) -> Any:
         behavior = TaskBehavior.draw(self._rng, assignment.dispatch)
         execution = self._executions.begin(assignment.dispatch, self._worker, CURRENT_PROCESS.get(), assignment)
         outcome = "stopped"
@@ -226,10 +226,10 @@ class SimInProcessExecutor:
         finally:
             self._executions.end(execution, outcome)
 
-    async def extend_lease(self, assignment: Assignment) -> None:
+    async def extend_lease(self, assignment: AssignedAttempt) -> None:
         pass
 
-    async def recover(self) -> Sequence[Assignment]:
+    async def recover(self) -> Sequence[AssignedAttempt]:
         return ()
 
     async def clean_up(self, ref: AttemptRef) -> None:
@@ -259,7 +259,7 @@ class SimJobRunners:
         self.jobs: dict[AttemptRef, SimJob] = {}
         self._waiters: list[asyncio.Future[None]] = []
 
-    def start(self, assignment: Assignment) -> SimJob:
+    def start(self, assignment: AssignedAttempt) -> SimJob:
         """Start the job for an assignment, or return the existing job."""
         ref, dispatch = assignment.ref, assignment.dispatch
         job = self.jobs.get(ref)
@@ -288,7 +288,7 @@ class SimJobRunners:
         self._watch(job)
         return job
 
-    def extend(self, assignment: Assignment) -> None:
+    def extend(self, assignment: AssignedAttempt) -> None:
         job = self.jobs.get(assignment.ref)
         if job is not None:
             job.lease_until_s = self._lease(assignment)
@@ -303,7 +303,7 @@ class SimJobRunners:
             await waiter
 
     @staticmethod
-    def _lease(assignment: Assignment) -> float:
+    def _lease(assignment: AssignedAttempt) -> float:
         if assignment.lease_until_s is None or assignment.dispatch.on_lost != "retry":
             return float("inf")
         return assignment.lease_until_s
@@ -348,7 +348,7 @@ class SimJobExecutor:
     def __init__(self, runners: SimJobRunners, site: SiteLayout, loop: SimLoop, rng: Random) -> None:
         self._runners, self._site, self._loop, self._rng = runners, site, loop, rng
 
-    async def execute(self, assignment: Assignment) -> Any:
+    async def execute(self, assignment: AssignedAttempt) -> Any:
         job = self._runners.jobs.get(assignment.ref)  # A previous worker instance may have started the job.
         try:
             await self._disk()
@@ -375,14 +375,14 @@ class SimJobExecutor:
                 raise TaskFailedError(FailureCause.ERROR, "it could not be started")
         raise TaskFailedError(FailureCause.CANCELLED, f"it was stopped: {job.ended}")
 
-    async def extend_lease(self, assignment: Assignment) -> None:
+    async def extend_lease(self, assignment: AssignedAttempt) -> None:
         await self._disk()
         self._runners.extend(assignment)
 
-    async def recover(self) -> Sequence[Assignment]:
+    async def recover(self) -> Sequence[AssignedAttempt]:
         await self._disk()
         return [
-            Assignment(
+            AssignedAttempt(
                 job.dispatch, self._site, job.token, job.instance_id, job.lease_until_s, log=lambda stream, text: None
             )
             for job in self._runners.jobs.values()
@@ -406,7 +406,7 @@ class SimSpool(MemorySpool):
         super().__init__()
         self._rng, self._faults = rng, faults
 
-    async def put(self, entries: Sequence[SpoolEntry]) -> None:
+    async def put(self, entries: Sequence[SpooledReport]) -> None:
         await self._disk()
         if self._rng.random() < self._faults.spool:
             raise OSError("the simulated disk is full")

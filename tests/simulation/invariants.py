@@ -21,8 +21,15 @@ from tests.simulation.trace import Trace
 from tests.support import reference_joins
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TRANSITIONS, TaskFlag, TaskState, Transition
-from warrener.scheduling.graph import find_downstream
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    IN_FLIGHT_STATES,
+    TRANSITIONS,
+    TaskFlag,
+    TaskState,
+    TaskTransition,
+)
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.worker.models import WorkerIdentity
 
 MANUAL_OUTPUT = {"v": 0}
@@ -38,7 +45,7 @@ def _compute_reachable_states() -> dict[TaskState, set[TaskState]]:
     reached: dict[TaskState, set[TaskState]] = {state: {state} for state in TaskState}
     for _ in TaskState:
         for (state, what), after in TRANSITIONS.items():
-            if what is not Transition.REOPEN:
+            if what is not TaskTransition.REOPEN:
                 for known in reached.values():
                     if state in known:
                         known.add(after)

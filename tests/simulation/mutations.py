@@ -10,18 +10,18 @@ from typing import Any
 from tests.simulation.broker import SimSubscription
 from tests.simulation.loop import CURRENT_PROCESS
 from warrener.core.errors import StoreUnavailableError
-from warrener.core.task_states import LEASED_STATES, TaskState, Transition
+from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
 from warrener.events.journal import EventJournal
 from warrener.messages.reports import ReportBatch
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.worker import results
-from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener_services.gateway.events import callbacks
 from warrener_services.scheduler import config, engine
 from warrener_services.scheduler.events import consumer, processor
 from warrener_services.scheduler.events.conditions import run_windows
-from warrener_services.scheduler.events.consumer import PendingBatches
-from warrener_services.scheduler.handlers import claims, commands, reports
+from warrener_services.scheduler.events.consumer import PendingEventBatches
+from warrener_services.scheduler.handlers import claims, reports, run_commands
 from warrener_services.scheduler.lifecycle import attempt_specs, successors, waits
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 
@@ -71,7 +71,7 @@ def _apply_late_reports() -> Sequence[Patch]:
 
 def _skip_the_workers_fence() -> Sequence[Patch]:
     """Make workers continue attempts whose leases have expired."""
-    return [(LeaseTracker, "_expire_leases", lambda self: None)]
+    return [(AttemptLeaseTracker, "_expire_leases", lambda self: None)]
 
 
 def _requeue_before_lease_ends() -> Sequence[Patch]:
@@ -113,16 +113,16 @@ def _succeed_on_lease_expiry() -> Sequence[Patch]:
 
     def lease(tick: Any, row: Any) -> None:
         if not due._persist_extended_lease(tick, row) and row.state in (TaskState.RUNNING, TaskState.UNREACHABLE):
-            tick.transition(row, Transition.SUCCEED, output="null")
+            tick.transition(row, TaskTransition.SUCCEED, output="null")
 
     return [(due, "_handle_lease_expiry", lease)]
 
 
 def _skip_the_schedulers_fence() -> Sequence[Patch]:
     """Allow a scheduler to write to shards that another scheduler acquired while it was blocked."""
-    from warrener.db.queries.shards import ShardQueries
+    from warrener.db.queries.shards import ShardLeaseQueries
 
-    return [(ShardQueries, "fence", lambda self, epochs: None)]
+    return [(ShardLeaseQueries, "fence", lambda self, epochs: None)]
 
 
 def _accept_forged_reports() -> Sequence[Patch]:
@@ -176,7 +176,7 @@ def _disable_timeout_growth() -> Sequence[Patch]:
 
 def _ignore_skip_commands() -> Sequence[Patch]:
     """Mark a skip or rescue command as done without changing its tasks."""
-    return [(commands, "_skip_task", lambda *_: None)]
+    return [(run_commands, "_skip_task", lambda *_: None)]
 
 
 def _disable_single_flight() -> Sequence[Patch]:
@@ -210,12 +210,12 @@ def _consume_retracted_versions() -> Sequence[Patch]:
 
 def _disable_debounce() -> Sequence[Patch]:
     """Release a pending batch as soon as it is created, without debouncing."""
-    original = PendingBatches.hold
+    original = PendingEventBatches.hold
 
-    def hold(held: PendingBatches, key: str, offsets: Sequence[int], at: Any, due_at: Any, *size: int) -> None:
+    def hold(held: PendingEventBatches, key: str, offsets: Sequence[int], at: Any, due_at: Any, *size: int) -> None:
         original(held, key, offsets, at, due_at and min(at, due_at), *size)
 
-    return [(PendingBatches, "hold", hold)]
+    return [(PendingEventBatches, "hold", hold)]
 
 
 def _meet_every_window() -> Sequence[Patch]:

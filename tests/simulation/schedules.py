@@ -10,10 +10,10 @@ from tests.simulation.store import START_TIME, SimDatabase
 from warrener.core.timezones import format_timestamp
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
-from warrener.db.rows.schedules import BackfillRow, DeploymentRow, get_schedule_shard
+from warrener.db.rows.schedules import BackfillRow, WorkflowDeploymentRow, get_schedule_shard
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.spec.schedule import serialize_schedule
 
 _START = START_TIME + timedelta(seconds=START_S - 1)  # This is a multiple of the schedule's interval.
@@ -60,7 +60,9 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
     definition = WorkflowDefinition.parse(
         {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retry": 0}}}
     )
-    version = DeploymentRow(_NAME, 1, definition.digest, serialize_schedule(top), _START, "tester", "tester", _START)
+    version = WorkflowDeploymentRow(
+        _NAME, 1, definition.digest, serialize_schedule(top), _START, "tester", "tester", _START
+    )
     if not tx.schedules.load([_NAME]):
         shard = get_schedule_shard(_NAME, shards)
         tx.write(

@@ -40,28 +40,28 @@ from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.cpu_limit import stopped_cpu_clock
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import WorkerName, new_instance_id, new_token
-from warrener.core.kinds import TaskKind
-from warrener.db.rows.commands import CANCEL_ALL_DETAIL
+from warrener.core.task_kinds import TaskKind
+from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
 from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
-from warrener.messages.control import MemberInfo, MembershipUpdate
-from warrener.messages.signing import ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
-from warrener.worker.host.load import HostSample, LoadThresholds
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
+from warrener.messages.signing import ClaimTokenKey, DispatchSigner, SchedulerKeys, SubmissionSigningKey
+from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.handlers import chunked_writes, commands
+from warrener_services.scheduler.handlers import chunked_writes, run_commands
 from warrener_services.scheduler.lifecycle import expansion
 from warrener_services.scheduler.loop.service import SchedulerService
 
 FINISH_TIMEOUT_S = 900.0
 DRAIN_TIMEOUT_S = 400.0
 _SIGNER = DispatchSigner(Ed25519PrivateKey.from_private_bytes(bytes(range(32))))
-_KEYS = SchedulerKeys(SubmitKey(b"s" * 32), ClaimKey(b"c" * 32), _SIGNER)
+_KEYS = SchedulerKeys(SubmissionSigningKey(b"s" * 32), ClaimTokenKey(b"c" * 32), _SIGNER)
 _VERIFIER = _SIGNER.get_verifier()
 
 
@@ -300,7 +300,7 @@ class Simulator:
             self._workers[name] = identity
             dependencies = WorkerDependencies(
                 broker, _VERIFIER, service.clock, rng, self.spools[name],
-                sample_host=lambda: HostSample(self.load.get(name, 0.0), 1, 1.0),
+                sample_host=lambda: HostLoadSample(self.load.get(name, 0.0), 1, 1.0),
             )  # fmt: skip
             worker_config = WorkerConfig(
                 self.lease_s, grace_s=10.0, thresholds=lambda: LoadThresholds(3.0, 8.0, 0.0, 0.0)
@@ -556,7 +556,7 @@ class Simulator:
     async def _publish_members(self, truth: bool) -> None:
         """Publish a membership update, with random statuses unless `truth` is set."""
         members = [
-            MemberInfo(
+            GossipMemberInfo(
                 name=f"host-{service.name}",
                 status="alive" if service.process is not None and not service.process.frozen else "failed",
             )
@@ -564,7 +564,7 @@ class Simulator:
         ]  # fmt: skip
         if not truth:
             lies = ("alive", "failed", "left", "leaving")
-            members = [MemberInfo(name=member.name, status=self.rng.choice(lies)) for member in members]
+            members = [GossipMemberInfo(name=member.name, status=self.rng.choice(lies)) for member in members]
         body = MembershipUpdate(members=members, is_snapshot=True)
         message = Message(
             CONTROL_EXCHANGE, "member", body.KIND, encode(body), new_token(self.rng), durable=False, mandatory=False
@@ -595,7 +595,7 @@ def _maybe_force_chunking(rng: Random) -> Iterator[None]:
     """In some seeds, treat every run as large, so that it is expanded or resumed in chunks of one or two tasks."""
     with contextlib.ExitStack() as patches:
         if rng.random() < 0.5:
-            patches.enter_context(patch.object(commands, "LARGE_RUN_TASKS", 0))
+            patches.enter_context(patch.object(run_commands, "LARGE_RUN_TASKS", 0))
             patches.enter_context(patch.object(chunked_writes, "CHUNK_TASKS", rng.choice((1, 2))))
         if rng.random() < 0.25:
             patches.enter_context(patch.multiple(expansion, LARGE_RUN_TASKS=0, CHUNK_ROWS=rng.choice((1, 2))))

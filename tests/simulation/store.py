@@ -15,9 +15,9 @@ from tests.simulation.loop import CURRENT_PROCESS
 from tests.simulation.trace import Trace
 from tests.support.scheduler_harness import migrated_engine
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import Installation, Transaction
+from warrener.db.base import InstallationInfo, Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.driver import PendingWrite
+from warrener.db.driver import PendingDatabaseWrite
 from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
 
@@ -63,9 +63,9 @@ class SimStore:
         self._database, self._rng, self._faults, self._trace = database, rng, faults, trace
         self._committed = committed
         self._sql = SqlStore(InlineSqliteDriver(database.engine))
-        self._last = PendingWrite()
+        self._last = PendingDatabaseWrite()
 
-    async def migrate(self, *, shards: int) -> Installation:
+    async def migrate(self, *, shards: int) -> InstallationInfo:
         return await self._sql.migrate(shards=shards)
 
     async def now(self) -> datetime:
@@ -90,7 +90,7 @@ class SimStore:
             tx.write(changes)
             return result
 
-        before, own = self._last, PendingWrite()
+        before, own = self._last, PendingDatabaseWrite()
         self._last = own
         with own:
             if not before.is_done:

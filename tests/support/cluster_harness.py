@@ -13,19 +13,19 @@ from warrener.broker.base import Message
 from warrener.core.errors import FailureCause, FencedError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.json_utils import dump_json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.limits import LimitRow
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.base import MessageBody
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitMessage
-from warrener.scheduling.limits import StartRate
+from warrener.scheduling.limits import StartRateLimit
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
 
@@ -116,7 +116,7 @@ class ClusterHarness:
             self.set_limit(name, maximum)
         self.run_for(1)
 
-    def set_limit(self, name: str, maximum: int = 1_000_000, rate: StartRate | None = None) -> None:
+    def set_limit(self, name: str, maximum: int = 1_000_000, rate: StartRateLimit | None = None) -> None:
         self.first_scheduler.transact(
             lambda tx: tx.limits.set(LimitRow(name, maximum, "anna", "", self.first_scheduler.now, rate))
         )
@@ -173,7 +173,7 @@ class ClusterHarness:
 
     def send_command(self, run: RunId, action: Any, **detail: Any) -> None:
         commands = [NewRunCommand(run, action, self.first_scheduler.now, detail=dump_json(detail) if detail else None)]
-        self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
+        self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
 
     def list_starts(self, run: RunId) -> list[StartedAttempt]:
         return [start for start in self.starts if start.dispatch.run == run]

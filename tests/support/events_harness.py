@@ -12,23 +12,23 @@ import httpx
 
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SchedulesHarness
-from warrener.client.connection import BlockingConnection
+from warrener.client.connection import BlockingGatewayConnection
 from warrener.client.requests import HttpRequest
-from warrener.client.sync_client import Client, _Api, _get_result
+from warrener.client.sync_client import Client, _CombinedClientApi, _get_result
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.json_utils import dump_json
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.messages.control import WakeupMessage
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener_services.gateway.app import create_app
-from warrener_services.gateway.middleware.admission_control import RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.routes import circuits, subscriptions
 from warrener_services.scheduler.events.processor import EventProcessor
 
@@ -44,10 +44,10 @@ class _CurrentGateway:
 
 @cache
 def _get_app() -> Any:
-    return create_app(_CurrentGateway(), tokens=TokenAuthenticator(""), rejections=RejectionLogger())
+    return create_app(_CurrentGateway(), tokens=TokenAuthenticator(""), rejections=RejectedRequestLogger())
 
 
-class _InProcessConnection(BlockingConnection):
+class _InProcessConnection(BlockingGatewayConnection):
     def __init__(self, events_harness: EventsHarness) -> None:
         self._harness = events_harness
 
@@ -72,7 +72,7 @@ class InProcessClient(Client):
 
     def __init__(self, events_harness: EventsHarness) -> None:
         self._connection = _InProcessConnection(events_harness)
-        self._wrapped = _Api(self._connection)
+        self._wrapped = _CombinedClientApi(self._connection)
 
     def _send(self, request: HttpRequest) -> Any:
         return _get_result(self._connection.send(request))
@@ -95,7 +95,7 @@ class EventsHarness(SchedulesHarness):
         for _ in range(500):
             self.deliver(
                 *(worker.heartbeat() for worker in self.workers.values()),
-                WakeupMessage(shards=[*self.epochs], event_processor=True),
+                SchedulerWakeupMessage(shards=[*self.epochs], event_processor=True),
             )
             if (
                 min(self.transact(lambda tx: tx.events.get_next_due_times()).values(), default=self.now + timedelta(1))
@@ -156,7 +156,7 @@ class EventsHarness(SchedulesHarness):
         self.transact(
             lambda tx: tx.write(
                 ChangeSet(
-                    commands=CommandChanges(
+                    commands=RunCommandChanges(
                         new=[NewRunCommand(run, action, self.now, detail=dump_json(detail) if detail else None)]
                     )
                 )

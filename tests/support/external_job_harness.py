@@ -12,9 +12,9 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.messages.reports import AttemptOutcome
-from warrener.worker.control import run_sensor_check
-from warrener.worker.executor import Assignment
-from warrener_plugins.external.executor import ExternalSettings, load_external_executors
+from warrener.worker.control_messages import run_sensor_check
+from warrener.worker.executor import AssignedAttempt
+from warrener_plugins.external.executor import ExternalJobSettings, load_external_executors
 
 
 def read_doc_example(language: str, prefix: str = "") -> str:
@@ -25,7 +25,7 @@ def read_doc_example(language: str, prefix: str = "") -> str:
 class ExternalJobHarness(EventsHarness):
     def __init__(self, directory: Path, name: str, options: Any) -> None:
         (file := directory / "external.yaml").write_text(json.dumps({"systems": {name: options}}))
-        settings = ExternalSettings(
+        settings = ExternalJobSettings(
             external_systems=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://gateway"
         )
         (self.executor,) = load_external_executors(settings)
@@ -36,9 +36,9 @@ class ExternalJobHarness(EventsHarness):
     def submit_external(self, args: Any = None, **more: Any) -> Any:
         return self.start_run({"a": {"external": {"name": self.executor.name, "args": args or {}}, **more}})
 
-    def claim_assignment(self) -> Assignment:
+    def claim_assignment(self) -> AssignedAttempt:
         self.granted = self.grant(self.launcher, dispatch := self.last_dispatch())
-        return Assignment(dispatch, Mock(), self.granted.token, self.launcher.instance_id, None, Mock())
+        return AssignedAttempt(dispatch, Mock(), self.granted.token, self.launcher.instance_id, None, Mock())
 
     def launch(self) -> Any:
         try:

@@ -12,12 +12,12 @@ from tests.support.attempts import get_command_pid
 from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor
 
 
@@ -46,7 +46,7 @@ class JobExecutorHarness:
 
     def make_assignment(
         self, script: str = "true", *, attempt=1, first_attempt=1, timeout_s=None, lease_s=60.0, **body
-    ) -> Assignment:
+    ) -> AssignedAttempt:
         dispatch = Dispatch(
             run="0123456789abcdef",
             n=1,
@@ -59,9 +59,9 @@ class JobExecutorHarness:
             timeout_s=timeout_s,
         )
         until_s = time.clock_gettime(time.CLOCK_BOOTTIME) + lease_s
-        return Assignment(dispatch, self.site, "0" * 32, InstanceId("boot1"), until_s, self.log)
+        return AssignedAttempt(dispatch, self.site, "0" * 32, InstanceId("boot1"), until_s, self.log)
 
-    async def expect_failure(self, assignment: Assignment) -> TaskFailedError:
+    async def expect_failure(self, assignment: AssignedAttempt) -> TaskFailedError:
         with pytest.raises(TaskFailedError) as failed:
             await self.executor.execute(assignment)
         return failed.value

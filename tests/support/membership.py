@@ -1,4 +1,4 @@
-"""An in-memory `Membership` whose local member has tags, as with a Serf agent."""
+"""An in-memory `ClusterMembership` whose local member has tags, as with a Serf agent."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import msgpack
 
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
-from warrener.membership.base import Member, MembershipChange
-from warrener_services.gossip.snapshot import MembershipSnapshot, is_alive
+from warrener.membership.base import GossipMember, MembershipChange
+from warrener_services.gossip.membership_events import MembershipSnapshot, is_alive
 
 MAX_TAGS_BYTES = 512
 """Serf's limit on the encoded size of a member's tags."""
@@ -23,7 +23,7 @@ class FakeMembership(AsyncCloseable):
 
     def __init__(
         self,
-        members: Sequence[Member] = (),
+        members: Sequence[GossipMember] = (),
         *,
         local_name: str | None = None,
         snapshot_interval: timedelta = timedelta(seconds=10),
@@ -34,7 +34,7 @@ class FakeMembership(AsyncCloseable):
         self._watchers: set[asyncio.Queue[MembershipChange | None]] = set()
         self._closed = False
 
-    async def list_members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[GossipMember]:
         self._check_open()
         return tuple(self._members.values())
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.support.scheduler_harness import call
 from warrener.messages.dispatches import Dispatch
-from warrener.workflow.planning.map_items import ItemPage, PageCursor, ReadItemsSpec
+from warrener.workflow.planning.map_items import ItemFileCursor, ItemFilePage, ReadItemFileSpec
 
 ITEMS: list[list[int]] = [[1, 2, 3], [], [1]]
 ABORTING_EXIT = 3
@@ -52,10 +52,10 @@ def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
 
     The simulated file named N contains the numbers below N, and a page holds two of them.
     """
-    request = ReadItemsSpec.model_validate(dispatch.body)
+    request = ReadItemFileSpec.model_validate(dispatch.body)
     lines, end = int(request.read), request.item_count + 2
-    following = PageCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
-    return ItemPage(items=[*range(lines)][request.item_count : end], next=following).model_dump()
+    following = ItemFileCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
+    return ItemFilePage(items=[*range(lines)][request.item_count : end], next=following).model_dump()
 
 
 def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:

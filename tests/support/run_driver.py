@@ -8,11 +8,11 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, submit
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
@@ -76,7 +76,7 @@ class RunDriver:
     def command(self, action: CommandAction, run: RunId | None = None, **detail: Any) -> None:
         """Send a command, as the gateway does. A cancel that is sent this way counts as an automatic one."""
         command = NewRunCommand(run or self.run, action, self.harness.now, detail=dump_json(detail) if detail else None)
-        self.harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        self.harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
         self.settle()
 
     def cancel(self) -> None:

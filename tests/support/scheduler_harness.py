@@ -18,44 +18,50 @@ from sqlalchemy import Connection, Dialect, create_engine
 from sqlalchemy import Engine as SqlEngine
 from sqlalchemy.pool import StaticPool
 
-from warrener.broker.base import Delivery, Message
+from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.topology import get_report_queue
 from warrener.core.cpu_limit import CpuClock, stopped_cpu_clock
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.json_utils import dump_json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.db.rows.suspensions import SuspensionRow
+from warrener.db.rows.suspensions import PauseOrDrainRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.sqlite import InlineSqliteDriver, enable_explicit_transactions
 from warrener.db.store import SqlStore
-from warrener.messages.base import AttemptModel, MessageBody, decode, encode
-from warrener.messages.control import MembershipUpdate, SchedulerDemand, WakeupMessage
+from warrener.messages.base import AttemptMessagePart, MessageBody, decode, encode
+from warrener.messages.control import MembershipUpdate, SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.dispatches import (
     ClaimGrant,
     Dispatch,
     DispatchBatch,
     DuplicateWorkerNotice,
     ReportReceipt,
-    SchedulerReply,
-    SlotLimit,
-    StopCommand,
+    SchedulerReplyToWorker,
+    StopAttemptCommand,
+    WorkerSlotLimit,
 )
-from warrener.messages.events import EventBatch, StateChangeEvent
-from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, HeldAttempt
-from warrener.messages.reports import AttemptOutcome, AttemptReport, Claim, ClaimBatch, ReportBatch
-from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
+from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
+from warrener.messages.heartbeats import Heartbeat, HeartbeatAttempt, HeartbeatRequest
+from warrener.messages.reports import AttemptClaim, AttemptOutcome, AttemptReport, ClaimBatch, ReportBatch
+from warrener.messages.signing import (
+    SIGNATURE_HEADER,
+    ClaimTokenKey,
+    DispatchSigner,
+    SchedulerKeys,
+    SubmissionSigningKey,
+)
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
 from warrener.scheduling.alerts import Alert
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row, build_run_row
+from warrener.workflow.planning.run_admission import build_definition_row, build_run_row
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.engine import SchedulerEngine, TickEffects
-from warrener_services.scheduler.handlers import chunked_writes, commands
+from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
+from warrener_services.scheduler.handlers import chunked_writes, run_commands
 from warrener_services.scheduler.loop.limit_allocator import draw_tokens, rebalance_allocations
 
 T = TypeVar("T")
@@ -132,7 +138,7 @@ def _sqlite3(connection: Connection) -> sqlite3.Connection:
 
 _QUEUES = {
     SubmitMessage.KIND: "submissions", CancelRunsMessage.KIND: "submissions", Heartbeat.KIND: "control.rig",
-    MembershipUpdate.KIND: "control.rig", WakeupMessage.KIND: "control.rig",
+    MembershipUpdate.KIND: "control.rig", SchedulerWakeupMessage.KIND: "control.rig",
 }  # fmt: skip
 
 
@@ -161,9 +167,9 @@ class FakeWorker:
         self.grants: list[ClaimGrant] = []
         self.refusals: list[tuple[AttemptRef, str]] = []
         self.receipts: list[ReportReceipt] = []
-        self.stops: list[StopCommand] = []
+        self.stops: list[StopAttemptCommand] = []
         self.extended: list[AttemptRef] = []
-        self.limits: list[SlotLimit] = []
+        self.limits: list[WorkerSlotLimit] = []
         self.proof: str | None = None
         self._numbers = itertools.count(1)
 
@@ -172,7 +178,7 @@ class FakeWorker:
         """The slot limits that the worker received, in order. `None` means that it may use all slots."""
         return [limit.slots for limit in self.limits]
 
-    def receive(self, reply: SchedulerReply) -> None:
+    def receive(self, reply: SchedulerReplyToWorker) -> None:
         self.receipts += reply.receipts
         self.stops += reply.stops
         if reply.instance_id == self.instance_id:
@@ -196,14 +202,14 @@ class FakeWorker:
             free=self.slots,
             state=state,
             attempts=[
-                HeldAttempt(run=attempt.run, n=attempt.n, attempt=attempt.attempt, token=attempt.token)
+                HeartbeatAttempt(run=attempt.run, n=attempt.n, attempt=attempt.attempt, token=attempt.token)
                 for attempt in held
             ],
         )
         return message.model_copy(update=more)
 
-    def claim(self, *dispatches: AttemptModel) -> ClaimBatch:
-        claims = [Claim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt) for dispatch in dispatches]
+    def claim(self, *dispatches: AttemptMessagePart) -> ClaimBatch:
+        claims = [AttemptClaim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt) for dispatch in dispatches]
         return ClaimBatch(
             worker=self.name, instance_id=self.instance_id, site=self.site, seq=next(self._numbers), claims=claims
         )
@@ -233,7 +239,7 @@ class SchedulerHarness:
     def __init__(self, *, seed: int = 1, shards: int = SHARDS, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         rng = Random(seed)
         keys = SchedulerKeys(
-            SubmitKey(b"submit"), ClaimKey(b"claims"),
+            SubmissionSigningKey(b"submit"), ClaimTokenKey(b"claims"),
             DispatchSigner(Ed25519PrivateKey.from_private_bytes(rng.randbytes(32))),
         )  # fmt: skip
         self.config = SchedulerConfig(keys, shards, LEASE, DISPATCH_TIMEOUT, rng, cpu_clock=cpu_clock)
@@ -247,13 +253,13 @@ class SchedulerHarness:
         self.dispatches: list[Dispatch] = []
         self.routes: list[tuple[str, list[str], bool]] = []
         self.events: list[StateChangeEvent] = []
-        self.hints: list[WakeupMessage | SchedulerDemand] = []
+        self.hints: list[SchedulerWakeupMessage | SchedulerDemand] = []
         self.evicted_instances: list[InstanceId] = []
         """The worker instances that were told to exit because another instance has the same name."""
         self._heartbeat_requested: list[FakeWorker] = []
         self.homes: list[int | None] = []
         self.alerts: list[Alert] = []
-        self.effects = TickEffects()
+        self.effects = PostCommitActions()
         self._sent: list[str] = []
         self._replies: dict[str, SubmitReply] = {}
         self._numbers = itertools.count(1)
@@ -291,9 +297,9 @@ class SchedulerHarness:
     def transact(self, work: Callable[[Transaction], T]) -> T:
         return run_sync(self.store.transact(work))
 
-    def deliver(self, *bodies: MessageBody | Delivery) -> TickEffects:
+    def deliver(self, *bodies: MessageBody | BrokerDelivery) -> PostCommitActions:
         """Run a tick with these messages."""
-        deliveries = [body if isinstance(body, Delivery) else self.make_delivery(body) for body in bodies]
+        deliveries = [body if isinstance(body, BrokerDelivery) else self.make_delivery(body) for body in bodies]
         sent, self._sent = self._sent, []
         effects = self.effects = run_sync(self.store.apply(lambda tx: self._tick(tx, deliveries, sent)))
         for message in (*effects.reliable_messages, *effects.best_effort_messages):
@@ -323,7 +329,9 @@ class SchedulerHarness:
         if limits.set_caps({one: cap for one, (cap, _) in found.items()}):
             self.deliver()
 
-    def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[TickEffects, ChangeSet]:
+    def _tick(
+        self, tx: Transaction, deliveries: list[BrokerDelivery], sent: list[str]
+    ) -> tuple[PostCommitActions, ChangeSet]:
         effects, changes = self.engine.tick(tx, deliveries, sent, self.now)
         self.alerts += [alert for alert, _ in changes.alerts]
         return effects, changes
@@ -339,7 +347,9 @@ class SchedulerHarness:
         self.now += timedelta(**duration)
         self.deliver()
 
-    def make_delivery(self, body: MessageBody | bytes, *, kind: str = "", queue: str = "", **more: Any) -> Delivery:
+    def make_delivery(
+        self, body: MessageBody | bytes, *, kind: str = "", queue: str = "", **more: Any
+    ) -> BrokerDelivery:
         """Wrap a message in a delivery from `queue`, which defaults to the queue for the message's kind."""
         raw = body if isinstance(body, bytes) else encode(body)
         queue = queue or _QUEUES.get(kind or body.KIND, "reports.0")
@@ -349,19 +359,19 @@ class SchedulerHarness:
             "message_id": f"m{next(self._numbers)}", "redelivered": False, "priority": 0, "reply_to": None,
             "correlation_id": None, "headers": headers, "tag": None,
         }  # fmt: skip
-        return Delivery(**{**fields, **more})
+        return BrokerDelivery(**{**fields, **more})
 
     def _publish(self, message: Message) -> None:
         body = decode(
             message.kind,
             message.body,
             DispatchBatch,
-            SchedulerReply,
-            EventBatch,
+            SchedulerReplyToWorker,
+            StateChangeEventBatch,
             SubmitReply,
             ClaimBatch,
             ReportBatch,
-            WakeupMessage,
+            SchedulerWakeupMessage,
             SchedulerDemand,
             HeartbeatRequest,
             DuplicateWorkerNotice,
@@ -374,7 +384,7 @@ class SchedulerHarness:
                 self.routes.append(
                     (message.routing_key, [dispatch.task_name for dispatch in body.dispatches], body.claim)
                 )
-            case SchedulerReply():
+            case SchedulerReplyToWorker():
                 worker = self.workers.get(message.routing_key.removeprefix("worker-replies."))
                 if worker is not None:
                     worker.receive(body)
@@ -388,11 +398,11 @@ class SchedulerHarness:
             case DuplicateWorkerNotice():
                 self.config.keys.signer.get_verifier().verify(message.body, message.headers[SIGNATURE_HEADER])
                 self.evicted_instances.append(body.instance_id)
-            case WakeupMessage() | SchedulerDemand():
+            case SchedulerWakeupMessage() | SchedulerDemand():
                 self.hints.append(body)
                 if isinstance(body, SchedulerDemand):
                     self.engine.state.peers.record_demand(body, self.now)
-            case EventBatch():
+            case StateChangeEventBatch():
                 self.events += body.events
             case SubmitReply():
                 self._replies[message.correlation_id or ""] = body
@@ -449,7 +459,7 @@ class SchedulerHarness:
             self.deliver(worker.heartbeat())
 
     def drain(self, what: Literal["worker", "host", "target"], name: str, reason: str = "") -> None:
-        self.transact(lambda tx: tx.suspensions.set(SuspensionRow(what, name, "anna", reason, self.now)))
+        self.transact(lambda tx: tx.suspensions.set(PauseOrDrainRow(what, name, "anna", reason, self.now)))
 
     # ── Inspecting the store ─────────────────────────────────────────────────────────────────────────────────
 
@@ -602,6 +612,6 @@ def finish_call(harness: SchedulerHarness, worker: FakeWorker, name: str, *, cod
 def force_chunking(monkeypatch: pytest.MonkeyPatch, max_tasks: int = 0) -> Iterator[None]:
     """Treat finished runs with more than `max_tasks` tasks as large, so that they resume in chunks of one task."""
     with monkeypatch.context() as patch:
-        patch.setattr(commands, "LARGE_RUN_TASKS", max_tasks)
+        patch.setattr(run_commands, "LARGE_RUN_TASKS", max_tasks)
         patch.setattr(chunked_writes, "CHUNK_TASKS", 1)
         yield

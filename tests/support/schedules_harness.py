@@ -12,7 +12,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.api.schedules import BackfillRequest, BackfillView, DeployRequest, DeployResponse, PauseScheduleRequest
 from warrener.core.field_types import MAX_DATETIME
 from warrener.core.ids import RunId
-from warrener.db.rows.schedules import OccurrenceRow
+from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import schedules as routes
 
@@ -93,7 +93,7 @@ class SchedulesHarness(SchedulerHarness):
         self.advance(seconds=1)
         self.settle()
 
-    def list_occurrences(self, name: str = SCHEDULE_NAME) -> list[OccurrenceRow]:
+    def list_occurrences(self, name: str = SCHEDULE_NAME) -> list[ScheduleOccurrenceRow]:
         return [*reversed(self.transact(lambda tx: tx.occurrences.list_history(name, MAX_DATETIME, 100_000)))]
 
     def format_history(self, time_format: str = "%H:%M") -> list[str]:

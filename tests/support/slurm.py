@@ -11,12 +11,12 @@ from pathlib import Path
 
 from tests.support.servers.slurm import SlurmServer
 from warrener.targets.failover import FailoverLeaseDirectory
-from warrener_plugins.hpc.batch.command_runner import CommandRunner, LocalCommandRunner
+from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
-from warrener_plugins.hpc.batch.submitter import BatchTimeouts
+from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 
-FAST_TIMEOUTS = BatchTimeouts(
+FAST_TIMEOUTS = BatchSystemTimings(
     batch_window_s=0.05,
     file_poll_s=0.05,
     queue_poll_s=0.5,
@@ -47,14 +47,19 @@ def get_shared_slurm() -> SlurmServer:
 
 
 def make_batch_target(
-    directory: Path, env: Mapping[str, str], timeouts: BatchTimeouts = FAST_TIMEOUTS, *, options: Sequence[str] = (),
-    runner: CommandRunner | None = None, failover_dir: FailoverLeaseDirectory | None = None,
-) -> BatchTarget:  # fmt: skip
+    directory: Path,
+    env: Mapping[str, str],
+    timeouts: BatchSystemTimings = FAST_TIMEOUTS,
+    *,
+    options: Sequence[str] = (),
+    runner: BatchCommandRunner | None = None,
+    failover_dir: FailoverLeaseDirectory | None = None,
+) -> BatchTarget:
     """Create a batch target, as a worker does each time it starts."""
     return BatchTarget(
         directory / "attempts",
         SlurmBatchSystem(options),
-        runner or LocalCommandRunner(env),
+        runner or LocalBatchCommandRunner(env),
         timeouts,
         stop_poll_interval_s=0.1,
         lease_dir=failover_dir,

@@ -5,35 +5,35 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from warrener.core.ids import AttemptRef, InstanceId
-from warrener.messages.dispatches import SlotLimit
-from warrener.messages.heartbeats import EndedInstance
-from warrener.worker.persistence.journal import JOURNAL_SIZE_BYTES, JournalBuffer
-from warrener.worker.persistence.spool import SpoolEntry
+from warrener.messages.dispatches import WorkerSlotLimit
+from warrener.messages.heartbeats import EndedWorkerInstance
+from warrener.worker.persistence.attempt_journal import JOURNAL_SIZE_BYTES, JournalBuffer
+from warrener.worker.persistence.spool import SpooledReport
 
 
 class MemorySpool:
     """In-memory storage for tests and the simulation. Its content survives simulated worker crashes."""
 
     def __init__(self) -> None:
-        self.entries: dict[AttemptRef, SpoolEntry] = {}
-        self.instances: dict[InstanceId, EndedInstance] = {}
-        self.saved_limit: SlotLimit | None = None
+        self.entries: dict[AttemptRef, SpooledReport] = {}
+        self.instances: dict[InstanceId, EndedWorkerInstance] = {}
+        self.saved_limit: WorkerSlotLimit | None = None
         self.journal = bytearray(JOURNAL_SIZE_BYTES)
 
-    async def load(self) -> Sequence[SpoolEntry]:
+    async def load(self) -> Sequence[SpooledReport]:
         return list(self.entries.values())
 
-    async def put(self, entries: Sequence[SpoolEntry]) -> None:
+    async def put(self, entries: Sequence[SpooledReport]) -> None:
         self.entries.update((entry.ref, entry) for entry in entries)
 
     async def delete(self, refs: Sequence[AttemptRef]) -> None:
         for ref in refs:
             self.entries.pop(ref, None)
 
-    async def list_instances(self) -> Sequence[EndedInstance]:
+    async def list_instances(self) -> Sequence[EndedWorkerInstance]:
         return list(self.instances.values())
 
-    async def save_instance(self, instance: EndedInstance) -> None:
+    async def save_instance(self, instance: EndedWorkerInstance) -> None:
         self.instances[instance.instance_id] = instance
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
@@ -43,8 +43,8 @@ class MemorySpool:
     async def open_journal(self) -> JournalBuffer:
         return self.journal
 
-    async def load_limit(self) -> SlotLimit | None:
+    async def load_limit(self) -> WorkerSlotLimit | None:
         return self.saved_limit
 
-    async def save_limit(self, limit: SlotLimit) -> None:
+    async def save_limit(self, limit: WorkerSlotLimit) -> None:
         self.saved_limit = limit

@@ -6,9 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from warrener.config.settings import SiteSettings
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import Transfer, TransferredFile, WritableTransfer
-from warrener_services.data_staging.transfers.file import RunDirectory
+from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 
@@ -32,7 +32,7 @@ async def deliver_file(transfer: Transfer, file: Path, url: str) -> TransferredF
         return await transfer.store(source, url)
 
 
-def _split_run_path(path: Path) -> tuple[RunDirectory, str]:
+def _split_run_path(path: Path) -> tuple[RunDirectoryTransfer, str]:
     root, _, rest = str(path).rpartition("/runs/")
     run, _, relative = rest.partition("/")
-    return RunDirectory(SiteLayout("here", Path(root)), Path(root, "runs", run)), relative
+    return RunDirectoryTransfer(SiteLayout("here", Path(root)), Path(root, "runs", run)), relative

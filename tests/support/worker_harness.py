@@ -17,12 +17,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from tests.support.event_loop import InlineExecutorLoop
 from tests.support.spool import MemorySpool
 from warrener.broker import topology
-from warrener.broker.base import Delivery, Message
+from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.memory import MemoryBroker, MemoryQueue
 from warrener.core.ids import AttemptRef, RunId, new_instance_id, new_run_id, new_token
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
-from warrener.messages.base import AttemptModel, MessageBody, decode, encode
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
+from warrener.messages.base import AttemptMessagePart, MessageBody, decode, encode
 from warrener.messages.dispatches import (
     ClaimGrant,
     ClaimRejection,
@@ -30,16 +30,16 @@ from warrener.messages.dispatches import (
     DispatchBatch,
     LeaseExtension,
     ReportReceipt,
-    SchedulerReply,
-    StopCommand,
+    SchedulerReplyToWorker,
+    StopAttemptCommand,
 )
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
 from warrener.messages.reports import AttemptOutcome, AttemptReport, ClaimBatch, LogBatch, ReportBatch
-from warrener.messages.signing import SIGNATURE_HEADER, ClaimKey, DispatchSigner
-from warrener.worker.executor import Assignment
+from warrener.messages.signing import SIGNATURE_HEADER, ClaimTokenKey, DispatchSigner
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.persistence.spool import SpoolEntry
+from warrener.worker.persistence.spool import SpooledReport
 from warrener.worker.service import WorkerService
 
 SHARD = 3
@@ -101,15 +101,15 @@ class ScriptedExecutor:
 
     def __init__(self, kind: TaskKind = TaskKind.JOB) -> None:
         self.kind = kind
-        self.actions: dict[int, Callable[[Assignment], Awaitable[Any]]] = {}
+        self.actions: dict[int, Callable[[AssignedAttempt], Awaitable[Any]]] = {}
         self.started: list[AttemptRef] = []
         self.stopped: list[tuple[AttemptRef, str | None]] = []
         self.extensions: list[float] = []
         self.cleaned_up: list[AttemptRef] = []
-        self.recoverable: list[Assignment] = []
+        self.recoverable: list[AssignedAttempt] = []
         self.changed = asyncio.Condition()
 
-    async def execute(self, assignment: Assignment) -> Any:
+    async def execute(self, assignment: AssignedAttempt) -> Any:
         self.started.append(assignment.ref)
         await self._notify()
         try:
@@ -119,12 +119,12 @@ class ScriptedExecutor:
             self.stopped.append((assignment.ref, assignment.stop_reason))
             raise
 
-    async def extend_lease(self, assignment: Assignment) -> None:
+    async def extend_lease(self, assignment: AssignedAttempt) -> None:
         assert assignment.lease_until_s is not None
         self.extensions.append(assignment.lease_until_s)
         await self._notify()
 
-    async def recover(self) -> list[Assignment]:
+    async def recover(self) -> list[AssignedAttempt]:
         return self.recoverable
 
     async def clean_up(self, ref: AttemptRef) -> None:
@@ -140,7 +140,7 @@ class ScriptedExecutor:
             await self.changed.wait_for(condition)
 
 
-async def run_forever(_assignment: Assignment) -> None:
+async def run_forever(_assignment: AssignedAttempt) -> None:
     await asyncio.Event().wait()
 
 
@@ -151,7 +151,7 @@ class FakeScheduler:
         self.broker = broker or MemoryBroker()
         self.rng = Random(seed)
         self.signer = DispatchSigner(Ed25519PrivateKey.from_private_bytes(bytes(32)))
-        self.key = ClaimKey(b"test")
+        self.key = ClaimTokenKey(b"test")
         self.run: RunId = new_run_id(EPOCH, SHARD, self.rng)
         self._last_seq: int | None = None
         self.received: dict[type[MessageBody], asyncio.Queue[Any]] = {
@@ -172,7 +172,7 @@ class FakeScheduler:
 
     async def _receive(self, subscription: Any) -> None:
         while True:
-            deliveries: list[Delivery] = await subscription.receive(100)
+            deliveries: list[BrokerDelivery] = await subscription.receive(100)
             for delivery in deliveries:
                 body = decode(delivery.kind, delivery.body, ClaimBatch, ReportBatch, LogBatch, Heartbeat)
                 if isinstance(body, Heartbeat):
@@ -229,20 +229,20 @@ class FakeScheduler:
         await self._publish(topology.DISPATCH_EXCHANGE, task_queue, DispatchBatch.KIND, body, signed)
 
     async def send_reply(self, instance_id: str | None = None, **parts: Any) -> None:
-        body = SchedulerReply(
+        body = SchedulerReplyToWorker(
             instance_id=instance_id or self.instance_id, **{"last_heartbeat_seq": self._last_seq, **parts}
         )
         await self._publish(
-            topology.REPORTS_EXCHANGE, f"worker-replies.{self.worker}", SchedulerReply.KIND, encode(body), {}
+            topology.REPORTS_EXCHANGE, f"worker-replies.{self.worker}", SchedulerReplyToWorker.KIND, encode(body), {}
         )
 
     async def grant(self, claims: ClaimBatch, **more: Any) -> None:
         await self.send_reply(grants=[self.make_grant(claim, claims.seq) for claim in claims.claims], **more)
 
-    def make_grant(self, claim: AttemptModel, seq: int) -> ClaimGrant:
+    def make_grant(self, claim: AttemptMessagePart, seq: int) -> ClaimGrant:
         return ClaimGrant(**_get_ref_fields(claim), token=self.make_token(claim), seq=seq)
 
-    def make_token(self, part: AttemptModel, instance_id: str | None = None) -> str:
+    def make_token(self, part: AttemptMessagePart, instance_id: str | None = None) -> str:
         return self.key.token(part.ref, self.worker, instance_id or self.instance_id)  # type: ignore[arg-type]
 
     async def refuse(self, claims: ClaimBatch, reason: str = "another worker holds it", *, back: bool = False) -> None:
@@ -258,11 +258,11 @@ class FakeScheduler:
             receipts=[ReportReceipt(**_get_ref_fields(report), applied=True) for report in reports],
         )
 
-    async def stop(self, part: AttemptModel, reason: str) -> None:
-        await self.send_reply(stops=[StopCommand(**_get_ref_fields(part), reason=reason)])  # type: ignore[arg-type]
+    async def stop(self, part: AttemptMessagePart, reason: str) -> None:
+        await self.send_reply(stops=[StopAttemptCommand(**_get_ref_fields(part), reason=reason)])  # type: ignore[arg-type]
 
     async def extend(self, heartbeat: Heartbeat) -> None:
-        attempts = [AttemptModel(**_get_ref_fields(held)) for held in heartbeat.attempts]
+        attempts = [AttemptMessagePart(**_get_ref_fields(held)) for held in heartbeat.attempts]
         await self.send_reply(extensions=[LeaseExtension(seq=heartbeat.seq, attempts=attempts)])
 
     async def request_heartbeats(self) -> None:
@@ -277,7 +277,7 @@ class FakeScheduler:
         )
 
 
-def _get_ref_fields(part: AttemptModel) -> dict[str, Any]:
+def _get_ref_fields(part: AttemptMessagePart) -> dict[str, Any]:
     return {"run": part.run, "n": part.n, "attempt": part.attempt}
 
 
@@ -334,13 +334,13 @@ class WorkerHarness:
             self.task.exception()
 
 
-def make_spooled_report(n: int = 0, output: str = "x") -> SpoolEntry:
+def make_spooled_report(n: int = 0, output: str = "x") -> SpooledReport:
     """Return a spool entry with a report for task `n`."""
     dispatch = FakeScheduler().make_dispatch(n)
     report = AttemptReport(
         run=dispatch.run, n=n, attempt=1, token="0" * 32, outcome=AttemptOutcome.SUCCEEDED, output=output, seconds=1.5
     )
-    return SpoolEntry(worker="w1", instance_id="b", report=report)  # type: ignore[arg-type]
+    return SpooledReport(worker="w1", instance_id="b", report=report)  # type: ignore[arg-type]
 
 
 async def start_fake_scheduler() -> FakeScheduler:

@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tests.support.waiting import wait_until
-from warrener_plugins.autoscaler.config import ComposeDriverConfig
-from warrener_plugins.autoscaler.drivers.compose import ComposeDriver
-from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
+from warrener_plugins.autoscaler.config import ComposePoolDriverConfig
+from warrener_plugins.autoscaler.drivers.compose import ComposePoolDriver
+from warrener_plugins.autoscaler.drivers.processes import ProcessPoolDriver
 
 WORKER_SCRIPT = """
 import os, signal, sys, time
@@ -32,7 +32,7 @@ while True:
 
 
 class ProcessPoolHarness:
-    """Creates `ProcessDriver` instances for one pool. Each new instance simulates a restart of the autoscaler."""
+    """Creates `ProcessPoolDriver` instances for one pool. Each new instance simulates a restart of the autoscaler."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -40,8 +40,8 @@ class ProcessPoolHarness:
         self.environment = {**os.environ, "COLOUR": "blue"}
         self.timeout_s = 3600.0
 
-    def make_driver(self) -> ProcessDriver:
-        return ProcessDriver(
+    def make_driver(self) -> ProcessPoolDriver:
+        return ProcessPoolDriver(
             "pool", self.argv, self.directory / "pool", host="h", environment=self.environment,
             drain_timeout_s=self.timeout_s,
         )  # fmt: skip
@@ -123,7 +123,7 @@ path.write_text(json.dumps(known))
 """
 
 
-def make_compose_driver(docker: Path, timeout_s: float = 60) -> ComposeDriver:
+def make_compose_driver(docker: Path, timeout_s: float = 60) -> ComposePoolDriver:
     run = (sys.executable, str(docker / "docker.py"))
-    compose_config = ComposeDriverConfig(service="job", directory=docker, compose=(*run, "compose"), docker=run)
-    return ComposeDriver("jobs", compose_config, drain_timeout_s=timeout_s)
+    compose_config = ComposePoolDriverConfig(service="job", directory=docker, compose=(*run, "compose"), docker=run)
+    return ComposePoolDriver("jobs", compose_config, drain_timeout_s=timeout_s)

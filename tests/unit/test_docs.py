@@ -17,14 +17,14 @@ from warrener import Workflow
 from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import ALERT_KIND_INFO
 from warrener.workflow.loader import load_config_file, load_workflow
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
 from warrener.workflow.spec.json_schema import build_json_schema
 from warrener.workflow.spec.triggers import parse_sources
 from warrener.workflow.targets_config import parse_targets_config
 from warrener.workflow.templates import filters
 from warrener_plugins.autoscaler.config import read_autoscaler_config
-from warrener_plugins.external.executor import ExternalSettings, load_external_executors
+from warrener_plugins.external.executor import ExternalJobSettings, load_external_executors
 from warrener_services.cli.settings_reference import ALL_SETTINGS, get_descriptions
 
 ROOT = Path(__file__).parents[2]
@@ -65,7 +65,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         return
     if text.startswith("systems:"):
         (tmp_path / "external.yaml").write_text(text)
-        assert load_external_executors(ExternalSettings(external_systems=tmp_path / "external.yaml"))
+        assert load_external_executors(ExternalJobSettings(external_systems=tmp_path / "external.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
     assert load_workflow(Workflow.from_yaml(text).to_yaml()).digest == load_workflow(text).digest
@@ -88,7 +88,7 @@ def test_python_examples_that_need_no_server_run(page: str) -> None:
     for text in scripts:
         found: dict[str, Workflow] = {}
         exec(text, found)
-        assert load_workflow(found["wf"].to_yaml()).plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
+        assert load_workflow(found["wf"].to_yaml()).plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
 
 
 def test_workflows_built_in_python_examples_are_valid() -> None:

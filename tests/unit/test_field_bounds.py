@@ -16,7 +16,7 @@ from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 import warrener
 from generators.message_types import MESSAGE_TYPES
-from warrener.api import admin, alerts, data, runs, schedules, tasks
+from warrener.api import admin, alerts, datasets_and_events, runs, schedules, tasks
 from warrener.core import field_types
 from warrener.core.errors import InvalidMessageError
 from warrener.core.field_types import UtcDatetime
@@ -29,7 +29,7 @@ MODELS: dict[str, type[BaseModel]] = {
     **MESSAGE_TYPES,
     **{
         name: found
-        for part in (admin, alerts, data, runs, schedules, tasks)
+        for part in (admin, alerts, datasets_and_events, runs, schedules, tasks)
         for name, found in vars(part).items()
         if inspect.isclass(found) and issubclass(found, BaseModel) and found is not BaseModel
     },

@@ -6,13 +6,13 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from warrener.api.base import ActorRequest, ReasonText, RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.api.base import AttributedRequest, ReasonText, RequestModel, ResponseDict, ResponseList, ResponseModel
 from warrener.core.field_types import CpuLoad, Int64, LongString, UtcDatetime
 from warrener.core.json_utils import Json
 from warrener.messages.heartbeats import HostAttributes
 
 
-class WorkerTagView(ResponseModel):
+class WorkerGossipTagView(ResponseModel):
     """The status that a worker publishes in its gossip tag."""
 
     state: LongString
@@ -53,7 +53,7 @@ class WorkerView(ResponseModel):
     """The gossip status of the member on the worker's host, or `None` if there is no member or no information."""
     gossip_since: UtcDatetime | None = None
     """The time at which this status began, as far as the gateway knows."""
-    tag: WorkerTagView | None = None
+    tag: WorkerGossipTagView | None = None
     """The status from the worker's gossip tag, which is usually a few seconds old."""
     attributes: HostAttributes | None = None
     dedicated: ResponseList[LongString] = Field(
@@ -93,7 +93,7 @@ class SetConfigRequest(RequestModel):
     value: str = Field(max_length=200)
 
 
-class AdminFileView(ResponseModel):
+class ConfigFileVersionView(ResponseModel):
     """A version of a configuration file that administrators apply. Version 0 means that none was ever applied."""
 
     version: Int64
@@ -102,13 +102,13 @@ class AdminFileView(ResponseModel):
     at: UtcDatetime | None = None
 
 
-class TargetsView(AdminFileView):
+class TargetsFileView(ConfigFileVersionView):
     """A version of the targets file, with the targets that are paused."""
 
     paused: ResponseDict[LongString] = Field(default={}, description="For each paused target, who paused it and why.")
 
 
-class ApplyFileRequest(ActorRequest):
+class ApplyConfigFileRequest(AttributedRequest):
     """A request to apply a new version of the targets file or the scheduling file."""
 
     file: dict[str, Json] = Field(
@@ -117,7 +117,7 @@ class ApplyFileRequest(ActorRequest):
     after: int = Field(ge=0, le=2**31 - 2, description="The current version, which this file replaces.")
 
 
-class MemberView(ResponseModel):
+class GossipMemberView(ResponseModel):
     """A member of the gossip pool, which is either a host or a service with its own Serf agent."""
 
     name: LongString
@@ -131,7 +131,7 @@ class MemberView(ResponseModel):
     """Whether the member is not a host, but a temporary agent that queries the pool for `warrener admin discover`."""
 
 
-class SuspensionRequest(ActorRequest):
+class SuspensionRequest(AttributedRequest):
     """A request to drain workers or to pause tasks."""
 
     begins_at: UtcDatetime | None = Field(default=None, description="The start time. The default is now.")
@@ -169,7 +169,7 @@ class LimitTaskView(ResponseModel):
     since: UtcDatetime | None = None
 
 
-class HoldView(ResponseModel):
+class LimitHoldView(ResponseModel):
     """Units of a concurrency limit that a user or an external program has reserved, so that tasks cannot use them."""
 
     id: LongString
@@ -184,7 +184,7 @@ class HoldView(ResponseModel):
     )
 
 
-class HoldRequest(ActorRequest):
+class LimitHoldRequest(AttributedRequest):
     """A request to reserve units of a concurrency limit for a period of time, so that tasks cannot use them."""
 
     seconds: float = Field(
@@ -198,11 +198,11 @@ class LimitDetailView(LimitView):
     """A concurrency limit with its manual reservations (`holds`) and the first tasks that use it or wait for it."""
 
     held_by: ResponseList[LimitTaskView] = Field(default=[])
-    holds: ResponseList[HoldView] = Field(default=[])
+    holds: ResponseList[LimitHoldView] = Field(default=[])
     next: ResponseList[LimitTaskView] = Field(default=[])
 
 
-class SetLimitRequest(ActorRequest):
+class SetLimitRequest(AttributedRequest):
     """A request to create or replace a limit."""
 
     maximum: int | None = Field(
@@ -221,7 +221,7 @@ class SetLimitRequest(ActorRequest):
     reason: ReasonText = ""
 
 
-class PoolView(ResponseModel):
+class WorkerPoolView(ResponseModel):
     """A pool of workers, as reported by its autoscaler."""
 
     name: LongString
@@ -270,7 +270,7 @@ class FairShareView(ResponseModel):
     entitled: _FiniteFloat
 
 
-class SchedulingPolicyView(AdminFileView):
+class SchedulingPolicyView(ConfigFileVersionView):
     """A version of the scheduling file, with the largest fair shares and all pauses and drains."""
 
     shares: ResponseList[FairShareView] = Field(default=[])
@@ -302,7 +302,7 @@ class PlannedTaskView(ResponseModel):
     )
 
 
-class PlanView(ResponseModel):
+class RunPlanView(ResponseModel):
     """A prediction of how a run would execute. For a large run, only the first tasks are listed."""
 
     workflow: LongString

@@ -45,7 +45,7 @@ class RequestModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-class ActorRequest(RequestModel):
+class AttributedRequest(RequestModel):
     """The base of requests that are recorded with the name of the user who made them."""
 
     by: Annotated[str, SanitizeForStorage] = Field(

@@ -9,7 +9,7 @@ from warrener.fs.code_package import MAX_PACKAGE_CHUNKS, PACKAGE_CHUNK_BYTES
 from warrener.messages.base import DigestText
 
 
-class OfferPackageRequest(RequestModel):
+class PackageChunkListRequest(RequestModel):
     """A request that lists the chunks of a code package for the gateway to store."""
 
     chunks: list[DigestText] = Field(
@@ -17,7 +17,7 @@ class OfferPackageRequest(RequestModel):
     )
 
 
-class UploadChunkRequest(RequestModel):
+class UploadPackageChunkRequest(RequestModel):
     """A request that uploads one chunk of a code package."""
 
     model_config = ConfigDict(val_json_bytes="base64")
@@ -27,7 +27,7 @@ class UploadChunkRequest(RequestModel):
     )
 
 
-class OfferPackageResponse(ResponseModel):
+class MissingChunksResponse(ResponseModel):
     """The chunks that still have to be uploaded. If there are none, the gateway has stored the package."""
 
     missing: list[DigestText] = Field(max_length=MAX_PACKAGE_CHUNKS)

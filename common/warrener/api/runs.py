@@ -232,7 +232,7 @@ class BulkCancelResult(ResponseModel):
     problem: LongString = Field(default="", description="Why the request had no effect on this run.")
 
 
-class RunResult(ResponseModel):
+class SingleTaskRunResult(ResponseModel):
     """The result of a single-task run, such as a function call. For a larger run, it is that of the first task."""
 
     run: LongString

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from warrener.api.base import MAX_PAGE_SIZE, ActorRequest, ReasonText, ResponseList, ResponseModel
+from warrener.api.base import MAX_PAGE_SIZE, AttributedRequest, ReasonText, ResponseList, ResponseModel
 from warrener.core.field_types import (
     MAX_INT32,
     Int64,
@@ -19,7 +19,7 @@ MAX_UNCONFIRMED_RUNS = 1_000
 """The maximum number of runs that a backfill may start without confirmation."""
 
 
-class DeployRequest(ActorRequest):
+class DeployRequest(AttributedRequest):
     """A request to deploy a workflow under its name."""
 
     workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
@@ -35,13 +35,13 @@ class DeployRequest(ActorRequest):
     dry_run: bool = Field(default=False, description="Only report what would change.")
 
 
-class PauseScheduleRequest(ActorRequest):
+class PauseScheduleRequest(AttributedRequest):
     """A request to pause a schedule."""
 
     reason: ReasonText = ""
 
 
-class TriggerRequest(ActorRequest):
+class TriggerRunRequest(AttributedRequest):
     """A request to start a run of a deployed workflow immediately."""
 
     key: KeyText | None = Field(
@@ -52,7 +52,7 @@ class TriggerRequest(ActorRequest):
     )
 
 
-class BackfillRequest(ActorRequest):
+class BackfillRequest(AttributedRequest):
     """A request to run a workflow for past logical times. Times without a UTC offset use the schedule's time zone."""
 
     id: NameText | None = Field(
@@ -160,7 +160,7 @@ class ScheduleDetailView(ScheduleView):
     active_runs: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
-class OccurrenceView(ResponseModel):
+class ScheduleOccurrenceView(ResponseModel):
     """One scheduled time of a workflow, which is waiting, was started or was skipped."""
 
     logical_time: UtcDatetime
@@ -177,7 +177,7 @@ class OccurrenceView(ResponseModel):
     at: UtcDatetime = Field(description="When the scheduler processed the occurrence.")
 
 
-class CompactedDayView(ResponseModel):
+class DailyOccurrenceCountsView(ResponseModel):
     """The numbers of started and skipped schedule occurrences on one UTC day, which replace that day's details."""
 
     day: UtcDatetime
@@ -185,9 +185,9 @@ class CompactedDayView(ResponseModel):
     skipped: Int64
 
 
-class OccurrencePage(ResponseModel):
+class ScheduleOccurrencePage(ResponseModel):
     """A page of a schedule's history, latest logical time first."""
 
-    occurrences: ResponseList[OccurrenceView]
-    compacted: list[CompactedDayView] = Field(default=[], max_length=MAX_PAGE_SIZE)
+    occurrences: ResponseList[ScheduleOccurrenceView]
+    compacted: list[DailyOccurrenceCountsView] = Field(default=[], max_length=MAX_PAGE_SIZE)
     next: UtcDatetime | None = Field(default=None, description="Pass this value as `before` to get the next page.")

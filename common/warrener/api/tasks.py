@@ -9,7 +9,7 @@ from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.messages.usage import ProgressSnapshot, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 
 
 class MapItemsView(ResponseModel):

@@ -55,7 +55,7 @@ class Message:
 
 
 @dataclass(frozen=True, slots=True)
-class Delivery:
+class BrokerDelivery:
     """A message received from a subscription.
 
     `tag` is an opaque handle that the broker implementation uses to acknowledge the delivery.
@@ -100,10 +100,10 @@ class QueueDeclaration:
     rejects_when_full: bool = False
 
 
-class Subscription(Protocol):
+class QueueSubscription(Protocol):
     """A stream of deliveries from one or more queues, consumed over a single channel."""
 
-    async def receive(self, limit: int) -> Sequence[Delivery]:
+    async def receive(self, limit: int) -> Sequence[BrokerDelivery]:
         """Wait until at least one delivery is available, then return up to `limit` deliveries in arrival order.
 
         Raises:
@@ -111,11 +111,11 @@ class Subscription(Protocol):
         """
         ...
 
-    async def ack(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[BrokerDelivery]) -> None:
         """Acknowledge the deliveries, so that the broker does not deliver them again."""
         ...
 
-    async def requeue(self, deliveries: Iterable[Delivery]) -> None:
+    async def requeue(self, deliveries: Iterable[BrokerDelivery]) -> None:
         """Return the deliveries to the front of their queues for the next consumer."""
         ...
 
@@ -174,7 +174,7 @@ class Broker(AsyncCloseable, Protocol):
 
     async def subscribe(
         self, queues: Sequence[QueueDeclaration], *, prefetch: int, on_queue_lost: QueueLostCallback | None = None
-    ) -> Subscription:
+    ) -> QueueSubscription:
         """Declare the given queues and start consuming from them.
 
         Args:

@@ -15,14 +15,14 @@ from contextlib import suppress
 from typing import cast
 from weakref import WeakValueDictionary
 
-from warrener.broker.base import MAX_PRIORITY, Delivery, Message, QueueDeclaration, QueueLostCallback
+from warrener.broker.base import MAX_PRIORITY, BrokerDelivery, Message, QueueDeclaration, QueueLostCallback
 from warrener.broker.topology import EXCHANGES
 from warrener.broker.validation import build_queue_full_error, build_unroutable_error, check_publishable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
 
 
-class StoredMessage:
+class QueuedMessage:
     """A message that is queued, or delivered but not yet acknowledged."""
 
     __slots__ = ("expires_at", "message", "number", "redelivered")
@@ -43,7 +43,7 @@ class MemoryQueue:
         self.exclusive = queue.exclusive
         self.declared = queue
         self.consumers: deque[MemorySubscription] = deque()
-        self._by_priority: list[deque[StoredMessage]] = [deque() for _ in range(MAX_PRIORITY + 1)]
+        self._by_priority: list[deque[QueuedMessage]] = [deque() for _ in range(MAX_PRIORITY + 1)]
         self._nonempty_mask = 0  # Bit p is set if there are messages of priority p.
         self._length = 0
         self._bytes = 0
@@ -69,12 +69,12 @@ class MemoryQueue:
         if self.declared.expires is not None:
             self._unused_since = _get_loop_time()
 
-    def push(self, stored: StoredMessage) -> None:
+    def push(self, stored: QueuedMessage) -> None:
         """Add a message behind all others of the same priority."""
         self._by_priority[stored.message.priority].append(stored)
         self._on_added(stored.message)
 
-    def requeue(self, stored: StoredMessage) -> None:
+    def requeue(self, stored: QueuedMessage) -> None:
         """Put a message back in its original position, ahead of later messages of the same priority."""
         stored.redelivered = True
         messages = self._by_priority[stored.message.priority]
@@ -85,7 +85,7 @@ class MemoryQueue:
         messages.extendleft(reversed(earlier))
         self._on_added(stored.message)
 
-    def pull(self) -> StoredMessage | None:
+    def pull(self) -> QueuedMessage | None:
         """Remove and return the oldest message of the highest priority."""
         while self._nonempty_mask:
             priority = self._nonempty_mask.bit_length() - 1
@@ -128,10 +128,10 @@ def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[i
     for queue in queues:
         while queue.is_full_for(message) and queue.pull() is not None:
             pass
-        queue.push(StoredMessage(message, next(numbers)))
+        queue.push(QueuedMessage(message, next(numbers)))
 
 
-class MemoryNode:
+class MemoryBrokerServer:
     """The queues and bindings of an in-process broker, shared by all connections to it."""
 
     def __init__(self) -> None:
@@ -242,14 +242,14 @@ def _get_loop_time() -> float:
 _YIELD_AFTER = 64
 """The number of calls that may complete without suspending before control is yielded to the event loop."""
 
-_nodes: WeakValueDictionary[str, MemoryNode] = WeakValueDictionary()
+_nodes: WeakValueDictionary[str, MemoryBrokerServer] = WeakValueDictionary()
 
 
 class MemoryBroker(AsyncCloseable):
     """A connection to an in-process broker. If no node is given, the connection gets a new, private one."""
 
-    def __init__(self, node: MemoryNode | None = None) -> None:
-        self.node = node or MemoryNode()
+    def __init__(self, node: MemoryBrokerServer | None = None) -> None:
+        self.node = node or MemoryBrokerServer()
         self._subscriptions: dict[MemorySubscription, None] = {}
         self._closed = False
         self._calls_since_yield = 0
@@ -259,7 +259,7 @@ class MemoryBroker(AsyncCloseable):
         """Connect to the in-process broker with this URL, which exists for as long as it has a connection."""
         node = _nodes.get(url)
         if node is None:
-            node = _nodes[url] = MemoryNode()
+            node = _nodes[url] = MemoryBrokerServer()
         return cls(node)
 
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
@@ -337,11 +337,11 @@ class MemoryBroker(AsyncCloseable):
 
 
 class MemorySubscription:
-    """A subscription to queues of a `MemoryNode`."""
+    """A subscription to queues of a `MemoryBrokerServer`."""
 
     def __init__(
         self,
-        node: MemoryNode,
+        node: MemoryBrokerServer,
         queues: Sequence[MemoryQueue],
         *,
         prefetch: int,
@@ -353,7 +353,7 @@ class MemorySubscription:
         self._queues = queues
         self._prefetch = prefetch
         self._nonempty_queues: dict[MemoryQueue, None] = {queue: None for queue in queues if len(queue)}
-        self._unacked: dict[int, tuple[MemoryQueue, StoredMessage]] = {}
+        self._unacked: dict[int, tuple[MemoryQueue, QueuedMessage]] = {}
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._paused = False
         self._closed = False
@@ -361,7 +361,7 @@ class MemorySubscription:
         for queue in queues:
             queue.consumers.append(self)
 
-    async def receive(self, limit: int) -> Sequence[Delivery]:
+    async def receive(self, limit: int) -> Sequence[BrokerDelivery]:
         await self._yield_periodically()
         while True:
             self._check_open()
@@ -371,12 +371,12 @@ class MemorySubscription:
                 return taken
             await self._wait()
 
-    async def ack(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[BrokerDelivery]) -> None:
         for delivery in deliveries:
             self._unacked.pop(cast("int", delivery.tag), None)
         self._wake_if_nonempty()
 
-    async def requeue(self, deliveries: Iterable[Delivery]) -> None:
+    async def requeue(self, deliveries: Iterable[BrokerDelivery]) -> None:
         for delivery in deliveries:
             held = self._unacked.pop(cast("int", delivery.tag), None)
             if held is not None:
@@ -431,8 +431,8 @@ class MemorySubscription:
         if self._closed:
             raise BrokerUnavailableError("this subscription was closed")
 
-    def _pull(self, limit: int) -> list[Delivery]:
-        taken: list[Delivery] = []
+    def _pull(self, limit: int) -> list[BrokerDelivery]:
+        taken: list[BrokerDelivery] = []
         if self._paused:
             return taken
         while len(taken) < limit and self._nonempty_queues:
@@ -493,9 +493,9 @@ def _resolve_waiter(waiting: asyncio.Future[None]) -> bool:
     return True
 
 
-def _build_delivery(queue: MemoryQueue, stored: StoredMessage, number: int) -> Delivery:
+def _build_delivery(queue: MemoryQueue, stored: QueuedMessage, number: int) -> BrokerDelivery:
     message = stored.message
-    return Delivery(
+    return BrokerDelivery(
         queue.name,
         message.exchange,
         message.routing_key,

@@ -1,16 +1,16 @@
 """The Python clients for the gateway's REST API.
 
-    sync_client.py     `Client`, the blocking client
-    async_client.py    `AsyncClient`, the client for asyncio
-    endpoints/         the methods of both clients, grouped by topic
-    connection.py      sends and retries requests, for asyncio or by blocking
-    builder.py         `Workflow` and `Task`, the Python API for building workflows
-    address.py         finds the gateway's address
-    requests.py        validates and serializes the arguments of requests
-    responses.py       parses responses, and decides when to retry
-    batching.py        combines concurrent submissions into one request
-    function_calls.py  calls functions on users' own workers, with one run per call
-    executor.py        function calls for the blocking client, and a `concurrent.futures` executor
+    sync_client.py              `Client`, the blocking client
+    async_client.py             `AsyncClient`, the client for asyncio
+    endpoints/                  the methods of both clients, grouped by topic
+    connection.py               sends and retries requests, for asyncio or by blocking
+    workflow_builder.py         `Workflow` and `Task`, the Python API for building workflows
+    gateway_address.py          finds the gateway's address
+    requests.py                 validates and serializes the arguments of requests
+    responses.py                parses responses, and decides when to retry
+    submission_batcher.py       combines concurrent submissions into one request
+    function_calls.py           calls functions on users' own workers, with one run per call
+    blocking_function_calls.py  function calls for the blocking client, and a `concurrent.futures` executor
 
 The request and response models are in `warrener.api`.
 """

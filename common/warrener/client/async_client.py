@@ -14,27 +14,27 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any, Self
 
 from warrener.api.runs import RunRequest, SubmittedRun
-from warrener.client.address import resolve_gateway_address
-from warrener.client.batching import SubmissionBatcher
-from warrener.client.connection import AsyncConnection, BusyCallback
+from warrener.client.connection import AsyncGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
-from warrener.client.endpoints.data import DataApi
+from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.function_calls import FunctionCallManager, RemoteFunction
+from warrener.client.gateway_address import resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
+from warrener.client.submission_batcher import SubmissionBatcher
 from warrener.core.json_utils import Json
 
 
-class AsyncClient(RunApi[AsyncRun], AdminApi, DataApi, ScheduleApi, CodePackageApi):
+class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
     Concurrent `submit` calls for the same workflow are combined into shared requests.
     """
 
-    _connection: AsyncConnection
+    _connection: AsyncGatewayConnection
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class AsyncClient(RunApi[AsyncRun], AdminApi, DataApi, ScheduleApi, CodePackageA
                 the method raises `OverloadedError`.
             on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
-        super().__init__(AsyncConnection(resolve_gateway_address(gateway, token), overload_timeout_s, on_busy))
+        super().__init__(AsyncGatewayConnection(resolve_gateway_address(gateway, token), overload_timeout_s, on_busy))
         self._batcher = SubmissionBatcher(self._connection.send)
         self.calls = FunctionCallManager(
             self._connection.send, self._batcher, owner=self._owner, overload_timeout_s=overload_timeout_s

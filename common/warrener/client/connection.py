@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from warrener.api.admin import GatewayHealthView
-from warrener.client.address import GatewayAddress
+from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import TIMEOUT_S, HttpRequest
 from warrener.client.responses import RequestRetrier, build_unavailable_error, parse_response, parse_view
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError
@@ -23,7 +23,7 @@ BusyCallback = Callable[[OverloadedError, float], None]
 """Receives the error of an overloaded gateway, and the seconds that the client will wait before it retries."""
 
 
-class Connection(ABC):
+class GatewayConnection(ABC):
     """Sends requests to the gateway and retries them. Subclasses implement the I/O, for asyncio or by blocking."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
@@ -73,7 +73,7 @@ class Connection(ABC):
         """Call a function that blocks, such as one that reads files, and return its result."""
 
 
-class AsyncConnection(Connection):
+class AsyncGatewayConnection(GatewayConnection):
     """A connection that waits on the asyncio event loop."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
@@ -100,7 +100,7 @@ class AsyncConnection(Connection):
         await self._http.aclose()
 
 
-class BlockingConnection(Connection):
+class BlockingGatewayConnection(GatewayConnection):
     """A connection that blocks the calling thread. Its coroutines never suspend, so they need no event loop."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:

@@ -1,8 +1,8 @@
 """Calls functions on users' own workers. Each call is a run with one task, and its future holds the result.
 
-Concurrent calls share requests, so thousands can be in flight. They are submitted in batches (see `batching.py`), and
-one long poll waits for the results of many calls. A call survives a lost connection or a restart of the gateway, and
-its idempotency key prevents a duplicate run.
+Concurrent calls share requests, so thousands can be in flight. They are submitted in batches (see
+`submission_batcher.py`), and one long poll waits for the results of many calls. A call survives a lost connection or a
+restart of the gateway, and its idempotency key prevents a duplicate run.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from warrener.api.runs import MAX_BULK_RUNS, RunRequest, RunResult, SubmittedRun
+from warrener.api.runs import MAX_BULK_RUNS, RunRequest, SingleTaskRunResult, SubmittedRun
 from warrener.client import requests, responses
-from warrener.client.batching import SubmissionBatcher
-from warrener.client.builder import Workflow
 from warrener.client.requests import HttpRequest
+from warrener.client.submission_batcher import SubmissionBatcher
+from warrener.client.workflow_builder import Workflow
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
@@ -73,7 +73,7 @@ class RemoteFunction:
                 )
         return (dict(zip(arguments, values, strict=True)) for values in zip(*arguments.values(), strict=False))
 
-    def get_output(self, result: RunResult) -> Json:
+    def get_output(self, result: SingleTaskRunResult) -> Json:
         """Return the function's return value from the result of its run.
 
         Raises:
@@ -114,7 +114,7 @@ class FunctionCallManager:
         """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down."""
         self._send, self._batcher, self._owner, self._overload_timeout_s = send, batcher, owner, overload_timeout_s
         self._active_calls: set[asyncio.Task[Any]] = set()
-        self._result_futures: dict[str, asyncio.Future[RunResult]] = {}
+        self._result_futures: dict[str, asyncio.Future[SingleTaskRunResult]] = {}
         """The future of each accepted call, by run ID."""
         self._unpolled: dict[str, None] = {}
         """The runs of accepted calls that no poll currently covers."""
@@ -184,10 +184,10 @@ class FunctionCallManager:
 
     # Results
 
-    async def _wait_for_result(self, run: str) -> RunResult:
+    async def _wait_for_result(self, run: str) -> SingleTaskRunResult:
         if self._closed:
             raise _build_closed_error(run)
-        future: asyncio.Future[RunResult] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[SingleTaskRunResult] = asyncio.get_running_loop().create_future()
         self._result_futures[run] = future
         self._schedule_poll([run])
         try:
@@ -219,7 +219,7 @@ class FunctionCallManager:
         try:
             body = {"runs": list(runs), "wait": wait_s}
             request = HttpRequest("POST", "/runs/results", body=body, timeout_s=requests.TIMEOUT_S + wait_s)
-            results = responses.parse_view(list[RunResult], await self._send(request))
+            results = responses.parse_view(list[SingleTaskRunResult], await self._send(request))
         except UnavailableError:
             await asyncio.sleep(_RETRY_DELAY_S)
             results = []
@@ -232,7 +232,7 @@ class FunctionCallManager:
                 future.set_result(result)
         self._unpolled.update(dict.fromkeys(self._get_pending_futures(runs)))
 
-    def _get_pending_futures(self, runs: Iterable[str]) -> dict[str, asyncio.Future[RunResult]]:
+    def _get_pending_futures(self, runs: Iterable[str]) -> dict[str, asyncio.Future[SingleTaskRunResult]]:
         """Return the futures of those runs that a caller is still waiting for."""
         return {
             run: future for run in runs if (future := self._result_futures.get(run)) is not None and not future.done()

@@ -20,10 +20,10 @@ from warrener.api.runs import RunRequest
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import ITEM_NAME_PATTERN
 from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.validation import find_non_json, format_error_detail, format_problems
+from warrener.core.validation_messages import find_non_json, format_error_detail, format_problems
 
 if TYPE_CHECKING:
-    from warrener.client.builder import Workflow
+    from warrener.client.workflow_builder import Workflow
 
 
 TIMEOUT_S = 30.0

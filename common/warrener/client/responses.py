@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from warrener.api.runs import RunDetailView
-from warrener.client.address import GatewayAddress
+from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import (
     ConflictError,
@@ -28,7 +28,7 @@ from warrener.core.errors import (
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.core.validation import format_error_detail
+from warrener.core.validation_messages import format_error_detail
 
 if TYPE_CHECKING:
     import httpx

@@ -11,9 +11,9 @@ By default, the client connects to the address in `WARRENER_GATEWAY`, or else to
 Submitting again with the same owner and key returns the same run. The client retries idempotent requests automatically,
 and backs off while the gateway is overloaded.
 
-The methods are the coroutines of `AsyncClient`, running over a `BlockingConnection`. Because that connection never
-suspends them, each call finishes in the calling thread without an event loop. The client therefore works in any thread
-and inside a running event loop, and Ctrl-C interrupts it like any other blocking code.
+The methods are the coroutines of `AsyncClient`, running over a `BlockingGatewayConnection`. Because that connection
+never suspends them, each call finishes in the calling thread without an event loop. The client therefore works in any
+thread and inside a running event loop, and Ctrl-C interrupts it like any other blocking code.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from threading import Lock
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from warrener.api.runs import RunDetailView, SubmittedRun
-from warrener.client.address import resolve_gateway_address
-from warrener.client.connection import BlockingConnection, BusyCallback
+from warrener.client.connection import BlockingGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
-from warrener.client.endpoints.data import DataApi
+from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.gateway_address import resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.core.errors import ClientClosedError
@@ -40,7 +40,7 @@ from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
-    from warrener.client.executor import FunctionCallThread, RemoteExecutor
+    from warrener.client.blocking_function_calls import FunctionCallThread, RemoteExecutor
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
@@ -114,14 +114,14 @@ class Run(_BlockingWrapper[AsyncRun]):
                 yield _get_result(anext(updates))
 
 
-class _Api(RunApi[Run], AdminApi, DataApi, ScheduleApi, CodePackageApi):
+class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi):
     """The coroutines that `Client` wraps."""
 
     def _create_handle(self, run: SubmittedRun) -> Run:
         return Run(AsyncRun(self, self._connection, run))
 
 
-class Client(_BlockingWrapper[_Api]):
+class Client(_BlockingWrapper[_CombinedClientApi]):
     """A blocking client for the gateway. It is safe to use from several threads."""
 
     def __init__(
@@ -148,8 +148,10 @@ class Client(_BlockingWrapper[_Api]):
 
             return AsyncClient(gateway, token=token, overload_timeout_s=overload_timeout_s, on_busy=on_busy)
 
-        self._connection = BlockingConnection(resolve_gateway_address(gateway, token), overload_timeout_s, on_busy)
-        super().__init__(_Api(self._connection))
+        self._connection = BlockingGatewayConnection(
+            resolve_gateway_address(gateway, token), overload_timeout_s, on_busy
+        )
+        super().__init__(_CombinedClientApi(self._connection))
         self._create_async_client = create_async_client
         self._thread: FunctionCallThread | None = None
         self._is_closed = False
@@ -170,121 +172,121 @@ class Client(_BlockingWrapper[_Api]):
         self._connection.close()
 
     # Runs and tasks
-    submit = blocking(_Api.submit)
-    submit_many = blocking(_Api.submit_many)
-    get_run = blocking(_Api.get_run)
-    list_runs = blocking(_Api.list_runs)
-    get_status = blocking(_Api.get_status)
-    get_outputs = blocking(_Api.get_outputs)
-    get_rescue_file = blocking(_Api.get_rescue_file)
-    cancel = blocking(_Api.cancel)
-    cancel_many = blocking(_Api.cancel_many)
-    rerun = blocking(_Api.rerun)
-    change = blocking(_Api.change)
-    add = blocking(_Api.add)
-    skip = blocking(_Api.skip)
-    approve = blocking(_Api.approve)
-    pause = blocking(_Api.pause)
-    resume = blocking(_Api.resume)
-    list_run_completions = blocking(_Api.list_run_completions)
-    list_dependencies = blocking(_Api.list_dependencies)
-    explain_run = blocking(_Api.explain_run)
-    list_tasks = blocking(_Api.list_tasks)
-    list_groups = blocking(_Api.list_groups)
-    get_task = blocking(_Api.get_task)
-    explain_task = blocking(_Api.explain_task)
-    get_log_page = blocking(_Api.get_log_page)
-    get_logs = blocking(_Api.get_logs)
-    get_full_log_page = blocking(_Api.get_full_log_page)
+    submit = blocking(_CombinedClientApi.submit)
+    submit_many = blocking(_CombinedClientApi.submit_many)
+    get_run = blocking(_CombinedClientApi.get_run)
+    list_runs = blocking(_CombinedClientApi.list_runs)
+    get_status = blocking(_CombinedClientApi.get_status)
+    get_outputs = blocking(_CombinedClientApi.get_outputs)
+    get_rescue_file = blocking(_CombinedClientApi.get_rescue_file)
+    cancel = blocking(_CombinedClientApi.cancel)
+    cancel_many = blocking(_CombinedClientApi.cancel_many)
+    rerun = blocking(_CombinedClientApi.rerun)
+    change = blocking(_CombinedClientApi.change)
+    add = blocking(_CombinedClientApi.add)
+    skip = blocking(_CombinedClientApi.skip)
+    approve = blocking(_CombinedClientApi.approve)
+    pause = blocking(_CombinedClientApi.pause)
+    resume = blocking(_CombinedClientApi.resume)
+    list_run_completions = blocking(_CombinedClientApi.list_run_completions)
+    list_dependencies = blocking(_CombinedClientApi.list_dependencies)
+    explain_run = blocking(_CombinedClientApi.explain_run)
+    list_tasks = blocking(_CombinedClientApi.list_tasks)
+    list_groups = blocking(_CombinedClientApi.list_groups)
+    get_task = blocking(_CombinedClientApi.get_task)
+    explain_task = blocking(_CombinedClientApi.explain_task)
+    get_log_page = blocking(_CombinedClientApi.get_log_page)
+    get_logs = blocking(_CombinedClientApi.get_logs)
+    get_full_log_page = blocking(_CombinedClientApi.get_full_log_page)
 
     # Administration
-    get_health = blocking(_Api.get_health)
-    list_config = blocking(_Api.list_config)
-    set_config = blocking(_Api.set_config)
-    unset_config = blocking(_Api.unset_config)
-    get_targets = blocking(_Api.get_targets)
-    apply_targets = blocking(_Api.apply_targets)
-    pause_target = blocking(_Api.pause_target)
-    resume_target = blocking(_Api.resume_target)
-    list_members = blocking(_Api.list_members)
-    list_workers = blocking(_Api.list_workers)
-    drain = blocking(_Api.drain)
-    undrain = blocking(_Api.undrain)
-    list_limits = blocking(_Api.list_limits)
-    get_limit = blocking(_Api.get_limit)
-    set_limit = blocking(_Api.set_limit)
-    remove_limit = blocking(_Api.remove_limit)
-    hold_limit = blocking(_Api.hold_limit)
-    release_limit = blocking(_Api.release_limit)
-    get_scheduling_policy = blocking(_Api.get_scheduling_policy)
-    apply_scheduling_policy = blocking(_Api.apply_scheduling_policy)
-    pause_all = blocking(_Api.pause_all)
-    resume_all = blocking(_Api.resume_all)
-    plan = blocking(_Api.plan)
-    list_pools = blocking(_Api.list_pools)
-    list_dead_letters = blocking(_Api.list_dead_letters)
-    get_dead_letter = blocking(_Api.get_dead_letter)
-    replay_dead_letter = blocking(_Api.replay_dead_letter)
-    delete_dead_letter = blocking(_Api.delete_dead_letter)
-    list_alerts = blocking(_Api.list_alerts)
-    get_alert = blocking(_Api.get_alert)
-    ack_alert = blocking(_Api.ack_alert)
-    send_test_alert = blocking(_Api.send_test_alert)
-    list_email_addresses = blocking(_Api.list_email_addresses)
-    set_email_address = blocking(_Api.set_email_address)
-    confirm_email_address = blocking(_Api.confirm_email_address)
-    remove_email_address = blocking(_Api.remove_email_address)
+    get_health = blocking(_CombinedClientApi.get_health)
+    list_config = blocking(_CombinedClientApi.list_config)
+    set_config = blocking(_CombinedClientApi.set_config)
+    unset_config = blocking(_CombinedClientApi.unset_config)
+    get_targets = blocking(_CombinedClientApi.get_targets)
+    apply_targets = blocking(_CombinedClientApi.apply_targets)
+    pause_target = blocking(_CombinedClientApi.pause_target)
+    resume_target = blocking(_CombinedClientApi.resume_target)
+    list_members = blocking(_CombinedClientApi.list_members)
+    list_workers = blocking(_CombinedClientApi.list_workers)
+    drain = blocking(_CombinedClientApi.drain)
+    undrain = blocking(_CombinedClientApi.undrain)
+    list_limits = blocking(_CombinedClientApi.list_limits)
+    get_limit = blocking(_CombinedClientApi.get_limit)
+    set_limit = blocking(_CombinedClientApi.set_limit)
+    remove_limit = blocking(_CombinedClientApi.remove_limit)
+    hold_limit = blocking(_CombinedClientApi.hold_limit)
+    release_limit = blocking(_CombinedClientApi.release_limit)
+    get_scheduling_policy = blocking(_CombinedClientApi.get_scheduling_policy)
+    apply_scheduling_policy = blocking(_CombinedClientApi.apply_scheduling_policy)
+    pause_all = blocking(_CombinedClientApi.pause_all)
+    resume_all = blocking(_CombinedClientApi.resume_all)
+    plan = blocking(_CombinedClientApi.plan)
+    list_pools = blocking(_CombinedClientApi.list_pools)
+    list_dead_letters = blocking(_CombinedClientApi.list_dead_letters)
+    get_dead_letter = blocking(_CombinedClientApi.get_dead_letter)
+    replay_dead_letter = blocking(_CombinedClientApi.replay_dead_letter)
+    delete_dead_letter = blocking(_CombinedClientApi.delete_dead_letter)
+    list_alerts = blocking(_CombinedClientApi.list_alerts)
+    get_alert = blocking(_CombinedClientApi.get_alert)
+    ack_alert = blocking(_CombinedClientApi.ack_alert)
+    send_test_alert = blocking(_CombinedClientApi.send_test_alert)
+    list_email_addresses = blocking(_CombinedClientApi.list_email_addresses)
+    set_email_address = blocking(_CombinedClientApi.set_email_address)
+    confirm_email_address = blocking(_CombinedClientApi.confirm_email_address)
+    remove_email_address = blocking(_CombinedClientApi.remove_email_address)
 
     # Datasets and events
-    announce = blocking(_Api.announce)
-    announce_many = blocking(_Api.announce_many)
-    retract = blocking(_Api.retract)
-    check_dataset = blocking(_Api.check_dataset)
-    list_datasets = blocking(_Api.list_datasets)
-    get_dataset = blocking(_Api.get_dataset)
-    get_provenance = blocking(_Api.get_provenance)
-    signal = blocking(_Api.signal)
-    ingest = blocking(_Api.ingest)
-    complete = blocking(_Api.complete)
-    apply_sources = blocking(_Api.apply_sources)
-    remove_source = blocking(_Api.remove_source)
-    list_consumers = blocking(_Api.list_consumers)
-    list_deliveries = blocking(_Api.list_deliveries)
-    pause_consumer = blocking(_Api.pause_consumer)
-    resume_consumer = blocking(_Api.resume_consumer)
-    replay_deliveries = blocking(_Api.replay_deliveries)
-    discard_deliveries = blocking(_Api.discard_deliveries)
-    get_cache_stats = blocking(_Api.get_cache_stats)
-    list_cache_entries = blocking(_Api.list_cache_entries)
-    invalidate_cache = blocking(_Api.invalidate_cache)
-    list_circuits = blocking(_Api.list_circuits)
-    open_circuit = blocking(_Api.open_circuit)
-    close_circuit = blocking(_Api.close_circuit)
-    subscribe = blocking(_Api.subscribe)
-    unsubscribe = blocking(_Api.unsubscribe)
-    list_subscriptions = blocking(_Api.list_subscriptions)
-    poll_events = blocking(_Api.poll_events)
+    announce = blocking(_CombinedClientApi.announce)
+    announce_many = blocking(_CombinedClientApi.announce_many)
+    retract = blocking(_CombinedClientApi.retract)
+    check_dataset = blocking(_CombinedClientApi.check_dataset)
+    list_datasets = blocking(_CombinedClientApi.list_datasets)
+    get_dataset = blocking(_CombinedClientApi.get_dataset)
+    get_provenance = blocking(_CombinedClientApi.get_provenance)
+    signal = blocking(_CombinedClientApi.signal)
+    ingest = blocking(_CombinedClientApi.ingest)
+    complete = blocking(_CombinedClientApi.complete)
+    apply_sources = blocking(_CombinedClientApi.apply_sources)
+    remove_source = blocking(_CombinedClientApi.remove_source)
+    list_consumers = blocking(_CombinedClientApi.list_consumers)
+    list_deliveries = blocking(_CombinedClientApi.list_deliveries)
+    pause_consumer = blocking(_CombinedClientApi.pause_consumer)
+    resume_consumer = blocking(_CombinedClientApi.resume_consumer)
+    replay_deliveries = blocking(_CombinedClientApi.replay_deliveries)
+    discard_deliveries = blocking(_CombinedClientApi.discard_deliveries)
+    get_cache_stats = blocking(_CombinedClientApi.get_cache_stats)
+    list_cache_entries = blocking(_CombinedClientApi.list_cache_entries)
+    invalidate_cache = blocking(_CombinedClientApi.invalidate_cache)
+    list_circuits = blocking(_CombinedClientApi.list_circuits)
+    open_circuit = blocking(_CombinedClientApi.open_circuit)
+    close_circuit = blocking(_CombinedClientApi.close_circuit)
+    subscribe = blocking(_CombinedClientApi.subscribe)
+    unsubscribe = blocking(_CombinedClientApi.unsubscribe)
+    list_subscriptions = blocking(_CombinedClientApi.list_subscriptions)
+    poll_events = blocking(_CombinedClientApi.poll_events)
 
     # Deployed workflows, schedules and backfills
-    deploy = blocking(_Api.deploy)
-    undeploy = blocking(_Api.undeploy)
-    list_schedules = blocking(_Api.list_schedules)
-    get_schedule = blocking(_Api.get_schedule)
-    pause_schedule = blocking(_Api.pause_schedule)
-    resume_schedule = blocking(_Api.resume_schedule)
-    pause_schedules = blocking(_Api.pause_schedules)
-    resume_schedules = blocking(_Api.resume_schedules)
-    trigger = blocking(_Api.trigger)
-    list_occurrences = blocking(_Api.list_occurrences)
-    create_backfill = blocking(_Api.create_backfill)
-    get_backfill = blocking(_Api.get_backfill)
-    pause_backfill = blocking(_Api.pause_backfill)
-    resume_backfill = blocking(_Api.resume_backfill)
-    cancel_backfill = blocking(_Api.cancel_backfill)
+    deploy = blocking(_CombinedClientApi.deploy)
+    undeploy = blocking(_CombinedClientApi.undeploy)
+    list_schedules = blocking(_CombinedClientApi.list_schedules)
+    get_schedule = blocking(_CombinedClientApi.get_schedule)
+    pause_schedule = blocking(_CombinedClientApi.pause_schedule)
+    resume_schedule = blocking(_CombinedClientApi.resume_schedule)
+    pause_schedules = blocking(_CombinedClientApi.pause_schedules)
+    resume_schedules = blocking(_CombinedClientApi.resume_schedules)
+    trigger = blocking(_CombinedClientApi.trigger)
+    list_occurrences = blocking(_CombinedClientApi.list_occurrences)
+    create_backfill = blocking(_CombinedClientApi.create_backfill)
+    get_backfill = blocking(_CombinedClientApi.get_backfill)
+    pause_backfill = blocking(_CombinedClientApi.pause_backfill)
+    resume_backfill = blocking(_CombinedClientApi.resume_backfill)
+    cancel_backfill = blocking(_CombinedClientApi.cancel_backfill)
 
     # Code packages
-    prepare = blocking(_Api.prepare)
-    upload_package = blocking(_Api.upload_package)
+    prepare = blocking(_CombinedClientApi.prepare)
+    upload_package = blocking(_CombinedClientApi.upload_package)
 
     # Function calls
 
@@ -342,12 +344,12 @@ class Client(_BlockingWrapper[_Api]):
 
         `once` and `task` apply to every call, and have the same meaning as in `call`.
         """
-        from warrener.client.executor import RemoteExecutor
+        from warrener.client.blocking_function_calls import RemoteExecutor
 
         return RemoteExecutor(self._get_call_thread(), once=once, task=task)
 
     def _get_call_thread(self) -> FunctionCallThread:
-        from warrener.client.executor import FunctionCallThread
+        from warrener.client.blocking_function_calls import FunctionCallThread
 
         with self._start_lock:
             if self._is_closed:

@@ -23,12 +23,12 @@ from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSett
 
 from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
-from warrener.core.credentials import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
+from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
 from warrener.core.sizes import parse_size
 from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
-from warrener.core.validation import format_error_detail
+from warrener.core.validation_messages import format_error_detail
 from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 from warrener.scheduling.retries import LeaseDuration, PositiveDuration
@@ -335,7 +335,7 @@ class SiteSettings(CommonSettings):
         return self.secrets or self.state / "secrets"
 
 
-class AgentSettings(CommonSettings):
+class SerfAgentSettings(CommonSettings):
     """Settings for the Serf agent that a service can run itself."""
 
     agent: str = ""
@@ -573,7 +573,7 @@ class _SettingFilesSource(InitSettingsSource):
         return {variables[name]: text for name, text in read_setting_files(os.environ, variables).items()}
 
 
-class _PresetSource(InitSettingsSource):
+class _PresetSettingsSource(InitSettingsSource):
     """Provides the defaults of the preset that the other sources have selected."""
 
     def __call__(self) -> dict[str, Any]:
@@ -581,7 +581,7 @@ class _PresetSource(InitSettingsSource):
 
 
 class Settings(
-    AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, AgentSettings, BaseSettings
+    AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, SerfAgentSettings, BaseSettings
 ):
     """All settings of a service. A component that needs only one group of settings accepts that group's class.
 
@@ -600,7 +600,12 @@ class Settings(
         *_args: PydanticBaseSettingsSource,
         **_kwargs: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        return init_settings, _SettingFilesSource(settings_cls, {}), env_settings, _PresetSource(settings_cls, {})
+        return (
+            init_settings,
+            _SettingFilesSource(settings_cls, {}),
+            env_settings,
+            _PresetSettingsSource(settings_cls, {}),
+        )
 
     @classmethod
     def read(cls, **overrides: Any) -> Self:

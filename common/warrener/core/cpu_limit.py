@@ -1,9 +1,9 @@
 """Limits on measured CPU time, for work whose cost depends on a user's input.
 
-Cost estimates (`EvaluationBudget`) reject most expensive inputs, and do so in the same way on every host. A `CpuLimit`
-is the backstop for inputs that the estimates miss. Like `asyncio.timeout`, it applies to everything that runs inside
-its `with` block, so it also covers code that forgets to count its cost. The code that parses and evaluates templates
-polls `get_cpu_limit_error`.
+Cost estimates (`TemplateCostBudget`) reject most expensive inputs, and do so in the same way on every host. A
+`CpuLimit` is the backstop for inputs that the estimates miss. Like `asyncio.timeout`, it applies to everything that
+runs inside its `with` block, so it also covers code that forgets to count its cost. The code that parses and evaluates
+templates polls `get_cpu_limit_error`.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ _NAME_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?")
 _RUN_ID_PATTERN = re.compile(f"[{_ALPHABET}]{{16}}")
 
 
-class RunKey(NamedTuple):
+class RunIdempotencyKey(NamedTuple):
     """An idempotency key, which identifies one run of an owner within a project."""
 
     owner: str
@@ -115,7 +115,7 @@ def get_run_shard(run: str) -> int:
     return _DIGIT_VALUES[run[-2]] << 5 | _DIGIT_VALUES[run[-1]]
 
 
-def choose_shard(run_key: RunKey, shards: int) -> int:
+def choose_shard(run_key: RunIdempotencyKey, shards: int) -> int:
     """Return the shard for a new run. The same idempotency key always maps to the same shard."""
     project_prefix = "" if run_key.project == DEFAULT_PROJECT else f"{run_key.project}\0"
     digest = hashlib.blake2b(f"{project_prefix}{run_key.owner}\0{run_key.key}".encode(), digest_size=8).digest()

@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import NewType
 
 from warrener.core.ids import is_valid_name
-from warrener.core.kinds import SITE_BOUND_KINDS, TaskKind
+from warrener.core.task_kinds import SITE_BOUND_KINDS, TaskKind
 
 TaskQueue = NewType("TaskQueue", str)
 

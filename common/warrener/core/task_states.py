@@ -30,7 +30,7 @@ class TaskState(StrEnum):
     UPSTREAM_FAILED = "upstream_failed"  # One of the task's dependencies did not succeed.
 
 
-class Transition(StrEnum):
+class TaskTransition(StrEnum):
     """An event that changes the state of a task."""
 
     NEEDS_MET = "needs_met"  # The dependencies ended in the required states, and the start time has come.
@@ -65,7 +65,7 @@ class TaskFlag(IntFlag):
     APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
 
 
-class WaitType(StrEnum):
+class DeferredWaitType(StrEnum):
     """What a deferred task is waiting for, unless that is its map items or its child run."""
 
     AWAITS = "awaits"  # Its `awaits` conditions.
@@ -88,9 +88,9 @@ class SkipReason(StrEnum):
     REMOVED = "removed"  # A revision removed it from its run.
 
 
-S, M = TaskState, Transition
+S, M = TaskState, TaskTransition
 
-TRANSITIONS: dict[tuple[TaskState, Transition], TaskState] = {
+TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.WAITING, M.NEEDS_MET): S.READY,
     (S.WAITING, M.CANCEL): S.CANCELLED,
     (S.WAITING, M.EXPIRE): S.EXPIRED,
@@ -161,7 +161,7 @@ A cancelling task may be leased too. Check whether its row names a worker.
 """
 
 
-def apply_transition(state: TaskState, transition: Transition) -> TaskState:
+def apply_transition(state: TaskState, transition: TaskTransition) -> TaskState:
     """Return the state of a task after a transition.
 
     Raises:
@@ -173,6 +173,6 @@ def apply_transition(state: TaskState, transition: Transition) -> TaskState:
         raise IllegalTransitionError(f"a task that is {state} cannot {transition}") from None
 
 
-def can_transition(state: TaskState, transition: Transition) -> bool:
+def can_transition(state: TaskState, transition: TaskTransition) -> bool:
     """Return whether `TRANSITIONS` allows the transition from this state."""
     return (state, transition) in TRANSITIONS

@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 
 import tzdata  # type: ignore[import-untyped]
 
-from warrener.core.validation import format_name, suggest_name
+from warrener.core.validation_messages import format_name, suggest_name
 
 TZ_VERSION: str = tzdata.IANA_VERSION
 SUPPORTED_YEARS = range(1900, 2200)

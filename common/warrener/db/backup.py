@@ -33,7 +33,7 @@ _MAX_POLLS = 10
 
 
 @dataclass(frozen=True, slots=True)
-class BackupInfo:
+class DatabaseBackupInfo:
     """The origin of a database backup: the database product, its version, and the schema revision."""
 
     product: str
@@ -41,7 +41,7 @@ class BackupInfo:
     migration: str
 
 
-async def back_up_store(url: str, directory: Path) -> BackupInfo:
+async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
     """Write a snapshot of a database into a directory, and verify it.
 
     Raises:
@@ -67,11 +67,11 @@ async def back_up_store(url: str, directory: Path) -> BackupInfo:
         )
     if is_file:
         _back_up_sqlite(Path(parsed.database or ""), directory / "store.db")
-        return BackupInfo("sqlite", version, newest)
+        return DatabaseBackupInfo("sqlite", version, newest)
     tools = _PostgresqlTools(parsed, int(version.partition(".")[0]))
     tools.run("pg_dump", "--format=custom", "--no-owner", "--no-privileges", f"--file={directory / 'store.dump'}")
     tools.run("pg_restore", "--list", str(directory / "store.dump"))
-    return BackupInfo("postgresql", version, newest)
+    return DatabaseBackupInfo("postgresql", version, newest)
 
 
 async def require_store_unused(url: str) -> None:

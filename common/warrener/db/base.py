@@ -29,19 +29,19 @@ from warrener.core.closeable import AsyncCloseable
 from warrener.core.ids import RunId
 from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
 from warrener.db.changes import ChangeSet
-from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueQueries
-from warrener.db.queries.commands import CommandQueries
+from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueWorkQueries
 from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
-from warrener.db.queries.diagnostics import DiagnosticQueries, MessageQueries
 from warrener.db.queries.events import EventQueries
 from warrener.db.queries.limits import LimitQueries
-from warrener.db.queries.maps import MapQueries
-from warrener.db.queries.retention import RetentionQueries
+from warrener.db.queries.logs_and_messages import InboxOutboxQueries, LogAndDeadLetterQueries
+from warrener.db.queries.map_tasks import MapTaskQueries
+from warrener.db.queries.retention import RunRetentionQueries
+from warrener.db.queries.run_commands import RunCommandQueries
 from warrener.db.queries.runs import CodePackageQueries, RunQueries
-from warrener.db.queries.schedules import OccurrenceQueries, ScheduleQueries
-from warrener.db.queries.shards import SchedulerQueries, ShardQueries
-from warrener.db.queries.suspensions import SuspensionQueries
-from warrener.db.queries.tasks import RunTimeQueries, TaskQueries
+from warrener.db.queries.schedules import ScheduleOccurrenceQueries, ScheduleQueries
+from warrener.db.queries.shards import SchedulerHeartbeatQueries, ShardLeaseQueries
+from warrener.db.queries.suspensions import PauseOrDrainQueries
+from warrener.db.queries.tasks import TaskDurationQueries, TaskQueries
 from warrener.db.queries.workers import WorkerQueries
 from warrener.db.tables import scheduling, targets
 
@@ -53,29 +53,29 @@ class Transaction:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self.shards = ShardQueries(connection)
-        self.schedulers = SchedulerQueries(connection)
+        self.shards = ShardLeaseQueries(connection)
+        self.schedulers = SchedulerHeartbeatQueries(connection)
         self.workers = WorkerQueries(connection)
         self.runs = RunQueries(connection)
         self.packages = CodePackageQueries(connection)
         self.tasks = TaskQueries(connection)
-        self.maps = MapQueries(connection)
-        self.messages = MessageQueries(connection)
-        self.commands = CommandQueries(connection)
-        self.diagnostics = DiagnosticQueries(connection)
-        self.retention = RetentionQueries(connection)
-        self.run_times = RunTimeQueries(connection)
+        self.maps = MapTaskQueries(connection)
+        self.messages = InboxOutboxQueries(connection)
+        self.commands = RunCommandQueries(connection)
+        self.diagnostics = LogAndDeadLetterQueries(connection)
+        self.retention = RunRetentionQueries(connection)
+        self.run_times = TaskDurationQueries(connection)
         self.configuration = SettingQueries(connection)
         self.targets = ConfigFileQueries(connection, targets)
         self.scheduling = ConfigFileQueries(connection, scheduling)
         self.alerts = AlertQueries(connection)
         self.notifications = NotificationQueries(connection)
         self.email_addresses = EmailAddressQueries(connection)
-        self.overdue = OverdueQueries(connection)
-        self.suspensions = SuspensionQueries(connection)
+        self.overdue = OverdueWorkQueries(connection)
+        self.suspensions = PauseOrDrainQueries(connection)
         self.limits = LimitQueries(connection)
         self.schedules = ScheduleQueries(connection)
-        self.occurrences = OccurrenceQueries(connection)
+        self.occurrences = ScheduleOccurrenceQueries(connection)
         self.events = EventQueries(connection)
 
     def write(self, changes: ChangeSet) -> None:
@@ -99,7 +99,7 @@ class Transaction:
 
 
 @dataclass(frozen=True, slots=True)
-class RestorePoint:
+class BackupRestoreRecord:
     """A record that a backup was restored. The database has no data from between the backup and the restore.
 
     Attributes:
@@ -114,17 +114,17 @@ class RestorePoint:
 
 
 @dataclass(frozen=True, slots=True)
-class Installation:
+class InstallationInfo:
     """Basic facts about an installation: its fixed number of shards and the backups that were restored."""
 
     shards: int = field(default=64)
-    restore_points: tuple[RestorePoint, ...] = ()
+    restore_points: tuple[BackupRestoreRecord, ...] = ()
 
 
 class Store(AsyncCloseable, Protocol):
     """A connection to the database. The module docstring lists its guarantees and exceptions."""
 
-    async def migrate(self, *, shards: int) -> Installation:
+    async def migrate(self, *, shards: int) -> InstallationInfo:
         """Create or upgrade the schema.
 
         Args:

@@ -34,11 +34,11 @@ from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT, get_run_shard
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskChange
+from warrener.db.rows.tasks import ConditionalTaskUpdate
 from warrener.db.scheduling_keys import encode_scheduling_key
 from warrener.db.tables import (
-    Headers,
-    Timestamp,
+    MessageHeadersColumnType,
+    TimestampColumnType,
     alerts,
     attempts,
     audit_entries,
@@ -112,7 +112,7 @@ _COLUMN_DEFAULTS = {"project": DEFAULT_PROJECT, "flags": 0}
 
 
 @dataclass(frozen=True, slots=True, eq=False)  # Instances are hashed by identity, for use as cache keys.
-class _TableEdit:
+class _TableWriteSpec:
     """Describes how one list of changes in a `ChangeSet` becomes an INSERT, UPDATE or DELETE on its table.
 
     Attributes:
@@ -167,10 +167,10 @@ def _is_all_default(column: Sequence[Any], name: str) -> bool:
 
 def _build_insert_edit(
     field: str, table: Table, values: Callable[[Any], tuple[Any, ...]] | None = None, **options: Any
-) -> _TableEdit:
+) -> _TableWriteSpec:
     """Describe an INSERT of a `ChangeSet` field into a table, with all columns except an auto-incremented ID."""
     names = tuple(column.name for column in table.c if column.autoincrement is not True)
-    return _TableEdit(field, "insert", table, names, values or attrgetter(*names), **options)
+    return _TableWriteSpec(field, "insert", table, names, values or attrgetter(*names), **options)
 
 
 # Runs
@@ -217,7 +217,7 @@ def _build_run_update(run: RunRow) -> tuple[Any, ...]:
 
 _RUN_EDITS = (
     _build_insert_edit("runs.definitions", workflows, ignore_conflicts=True),
-    _TableEdit(
+    _TableWriteSpec(
         "runs.new",
         "insert",
         runs,
@@ -235,7 +235,7 @@ _RUN_EDITS = (
             _ADMISSION_COLUMNS,
         ),
     ),
-    _TableEdit(
+    _TableWriteSpec(
         "runs.updated",
         "update",
         runs,
@@ -320,7 +320,7 @@ _get_spec_values = _build_task_getter(_SPEC_COLUMNS)
 _NO_SPEC = (None,) * len(_SPEC_COLUMNS)
 
 
-def _build_task_update(change: TaskChange) -> tuple[Any, ...]:
+def _build_task_update(change: ConditionalTaskUpdate) -> tuple[Any, ...]:
     key = change.row.scheduling_key if change.spec_changed or change.key_changed else None
     return (
         *_get_task_change_values(change),
@@ -330,7 +330,7 @@ def _build_task_update(change: TaskChange) -> tuple[Any, ...]:
 
 
 _TASK_EDITS = (
-    _TableEdit(
+    _TableWriteSpec(
         "tasks.new",
         "insert",
         tasks,
@@ -346,7 +346,7 @@ _TASK_EDITS = (
         ),
     ),
     _build_insert_edit("tasks.new_needs", needs, tuple, sparse=(("condition",),)),
-    _TableEdit(
+    _TableWriteSpec(
         "tasks.updated",
         "update",
         tasks,
@@ -365,7 +365,7 @@ _TASK_EDITS = (
             _SPEC_COLUMNS,
         ),
     ),
-    _TableEdit("tasks.removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
+    _TableWriteSpec("tasks.removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
     _build_insert_edit("tasks.revised_needs", needs, tuple, upsert=True),
 )
 
@@ -374,10 +374,10 @@ _TASK_EDITS = (
 _MAP_CHANGES = ("size", "created", "ended", "failed", "is_open")
 
 _MAP_EDITS = (
-    _TableEdit("maps.removed_items", "delete", items, ("run", "n", "first"), tuple),
+    _TableWriteSpec("maps.removed_items", "delete", items, ("run", "n", "first"), tuple),
     _build_insert_edit("maps.new_items", items, upsert=True),
     _build_insert_edit("maps.new", maps, upsert=True),
-    _TableEdit(
+    _TableWriteSpec(
         "maps.updated", "update", maps, ("run", "n", *_MAP_CHANGES), attrgetter("run", "n", *_MAP_CHANGES), guards=2
     ),
 )
@@ -405,7 +405,7 @@ def _build_outbox_values(entry: tuple[int, Message]) -> tuple[Any, ...]:
 
 _MESSAGE_EDITS = (
     _build_insert_edit("messages.outgoing", outbox, _build_outbox_values),
-    _TableEdit("messages.sent_ids", "delete", outbox, ("message_id",), lambda key: (key,)),
+    _TableWriteSpec("messages.sent_ids", "delete", outbox, ("message_id",), lambda key: (key,)),
     _build_insert_edit("messages.handled", inbox, tuple),
     _build_insert_edit("messages.dead_letters", dead_letters, ignore_conflicts=True),
 )
@@ -416,8 +416,8 @@ _MESSAGE_EDITS = (
 _COMMAND_EDITS = (
     _build_insert_edit("commands.new", run_commands, lambda command: (get_run_shard(command.run), *command, None)),
     _build_insert_edit("commands.audit_entries", audit_entries),
-    _TableEdit("commands.done", "delete", run_commands, ("id",), lambda key: (key,)),
-    _TableEdit("commands.deferred", "update", run_commands, ("id", "deferred"), tuple, guards=1),
+    _TableWriteSpec("commands.done", "delete", run_commands, ("id",), lambda key: (key,)),
+    _TableWriteSpec("commands.deferred", "update", run_commands, ("id", "deferred"), tuple, guards=1),
 )
 
 # Workers
@@ -425,10 +425,10 @@ _COMMAND_EDITS = (
 
 _WORKER_EDITS = (
     _build_insert_edit("workers.crashes", worker_crashes, ignore_conflicts=True),
-    _TableEdit("workers.revived", "delete", worker_crashes, ("instance_id",), lambda key: (key,)),
-    _TableEdit("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda key: (key,)),
+    _TableWriteSpec("workers.revived", "delete", worker_crashes, ("instance_id",), lambda key: (key,)),
+    _TableWriteSpec("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda key: (key,)),
     _build_insert_edit("workers.quarantines", quarantines, upsert=True),
-    _TableEdit("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda key: (key,)),
+    _TableWriteSpec("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda key: (key,)),
 )
 
 # Limits
@@ -436,8 +436,8 @@ _WORKER_EDITS = (
 
 _LIMIT_EDITS = (
     _build_insert_edit("limits.retained", retained_limits, tuple, upsert=True),
-    _TableEdit("limits.released", "delete", retained_limits, ("run", "n", "name"), tuple),
-    _TableEdit("limits.expired_holds", "delete", holds, ("id", "until"), attrgetter("id", "until")),
+    _TableWriteSpec("limits.released", "delete", retained_limits, ("run", "n", "name"), tuple),
+    _TableWriteSpec("limits.expired_holds", "delete", holds, ("id", "until"), attrgetter("id", "until")),
     _build_insert_edit("limits.share_usage", share_usage, tuple, upsert=True),
 )
 
@@ -447,11 +447,15 @@ _SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "backfill
 _BACKFILL_COLUMNS = ("id", "cursor", "started", "existing", "refused", "finished_at")
 
 _SCHEDULE_EDITS = (
-    _TableEdit("schedules.updated", "update", schedules, _SCHEDULE_COLUMNS, attrgetter(*_SCHEDULE_COLUMNS), guards=1),
-    _TableEdit("schedules.backfills", "update", backfills, _BACKFILL_COLUMNS, attrgetter(*_BACKFILL_COLUMNS), guards=1),
+    _TableWriteSpec(
+        "schedules.updated", "update", schedules, _SCHEDULE_COLUMNS, attrgetter(*_SCHEDULE_COLUMNS), guards=1
+    ),
+    _TableWriteSpec(
+        "schedules.backfills", "update", backfills, _BACKFILL_COLUMNS, attrgetter(*_BACKFILL_COLUMNS), guards=1
+    ),
     _build_insert_edit("schedules.occurrences", occurrences, tuple, upsert=True),
     _build_insert_edit("schedules.refreshes", schedule_refreshes, tuple),
-    _TableEdit("schedules.done_refreshes", "delete", schedule_refreshes, ("id",), lambda key: (key,)),
+    _TableWriteSpec("schedules.done_refreshes", "delete", schedule_refreshes, ("id",), lambda key: (key,)),
 )
 
 # Events
@@ -460,7 +464,7 @@ _SCHEDULE_EDITS = (
 _EVENT_EDITS = (
     _build_insert_edit("events.inbox_items", inbox_items),
     _build_insert_edit("events.wakeups", wakeups),
-    _TableEdit("events.done_wakeups", "delete", wakeups, ("id",), lambda key: (key,)),
+    _TableWriteSpec("events.done_wakeups", "delete", wakeups, ("id",), lambda key: (key,)),
 )
 
 # Alerts
@@ -475,7 +479,7 @@ def _build_alert_values(entry: tuple[Alert, datetime]) -> tuple[Any, ...]:
     return (*_get_alert_values(alert), at)
 
 
-_ALERT_EDITS = (_TableEdit("alerts", "insert", alerts, _ALERT_COLUMNS, _build_alert_values),)
+_ALERT_EDITS = (_TableWriteSpec("alerts", "insert", alerts, _ALERT_COLUMNS, _build_alert_values),)
 
 # All changes
 
@@ -504,11 +508,11 @@ def _find_converters(table: Table, columns: tuple[str, ...]) -> list[tuple[int, 
     """Return the index of each column whose values are stored in another form, with the function that converts them."""
     converters: list[tuple[int, Callable[[Any], int | str]]] = []
     for index, name in enumerate(columns):
-        if isinstance(table.c[name].type, Timestamp):
+        if isinstance(table.c[name].type, TimestampColumnType):
             converters.append((index, to_microseconds))
         elif table.c[name] is tasks.c.scheduling_key:
             converters.append((index, encode_scheduling_key))
-        elif isinstance(table.c[name].type, Headers):
+        elif isinstance(table.c[name].type, MessageHeadersColumnType):
             converters.append((index, format_headers))
     return converters
 
@@ -516,7 +520,7 @@ def _find_converters(table: Table, columns: tuple[str, ...]) -> list[tuple[int, 
 _get_edit_rows = attrgetter(*(edit.field for edit in _EDITS))
 
 
-def _iter_nonempty_edits(changes: ChangeSet) -> Iterator[tuple[_TableEdit, Columns]]:
+def _iter_nonempty_edits(changes: ChangeSet) -> Iterator[tuple[_TableWriteSpec, Columns]]:
     for edit, rows in zip(_EDITS, _get_edit_rows(changes), strict=True):
         if rows:
             yield edit, edit.extract_columns(rows)
@@ -535,7 +539,7 @@ def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
     """
     epochs = changes.epochs
     arguments: list[Any] = [format_number_array([*epochs]), format_number_array([*epochs.values()])] if epochs else []
-    edits: list[tuple[_TableEdit, frozenset[str]]] = []
+    edits: list[tuple[_TableWriteSpec, frozenset[str]]] = []
     for edit, columns in _iter_nonempty_edits(changes):
         empty = edit.find_empty_columns(columns)
         edits.append((edit, empty))
@@ -558,7 +562,7 @@ def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
 
 
 @lru_cache
-def _get_encoders(edit: _TableEdit) -> tuple[Callable[[Sequence[Any]], Any], ...]:
+def _get_encoders(edit: _TableWriteSpec) -> tuple[Callable[[Sequence[Any]], Any], ...]:
     """Return, for each column, the function that converts its values to a statement parameter."""
     return tuple(_get_encoder(edit.table.c[name].type) for name in edit.columns)
 
@@ -566,7 +570,7 @@ def _get_encoders(edit: _TableEdit) -> tuple[Callable[[Sequence[Any]], Any], ...
 def _get_encoder(kind: TypeEngine[Any]) -> Callable[[Sequence[Any]], Any]:
     if isinstance(kind, LargeBinary):
         return list  # Binary values are rare, and would double in size as text.
-    return format_text_array if isinstance(kind, Text | Headers) else format_number_array
+    return format_text_array if isinstance(kind, Text | MessageHeadersColumnType) else format_number_array
 
 
 def _format_array_parameter(number: int, kind: TypeEngine[Any]) -> str:
@@ -576,7 +580,7 @@ def _format_array_parameter(number: int, kind: TypeEngine[Any]) -> str:
 
 
 @lru_cache(maxsize=256)
-def _build_postgresql_statement(edits: tuple[tuple[_TableEdit, frozenset[str]], ...], *, fenced: bool) -> str:
+def _build_postgresql_statement(edits: tuple[tuple[_TableWriteSpec, frozenset[str]], ...], *, fenced: bool) -> str:
     """Build the single PostgreSQL statement that writes all of these changes.
 
     It deliberately fails with a division by zero if another scheduler has taken over a shard or changed a task.
@@ -610,13 +614,13 @@ def _build_postgresql_statement(edits: tuple[tuple[_TableEdit, frozenset[str]], 
     return f"WITH {', '.join(expressions)} SELECT 1 / ({' AND '.join(checks) or 'true'})::int"
 
 
-def _build_insert(edit: _TableEdit, given: Sequence[str], arrays: str) -> str:
+def _build_insert(edit: _TableWriteSpec, given: Sequence[str], arrays: str) -> str:
     numbered = edit.get_change_number_column(_NEXT_CHANGE)
     rows = f"SELECT {', '.join(['*', *numbered.values()])} FROM unnest({arrays})"
     return f"INSERT INTO {edit.table.name} ({_format_columns([*given, *numbered])}) {rows}{_format_on_conflict(edit)}"
 
 
-def _build_update(edit: _TableEdit, given: Sequence[str], arrays: str) -> str:
+def _build_update(edit: _TableWriteSpec, given: Sequence[str], arrays: str) -> str:
     values = [f"v{index}" for index in range(len(given))]
     pairs = list(zip(given, values, strict=True))
     condition = " AND ".join(f't."{name}" = {value}' for name, value in pairs[: edit.guards])
@@ -630,7 +634,7 @@ def _build_update(edit: _TableEdit, given: Sequence[str], arrays: str) -> str:
     )
 
 
-def _build_delete(edit: _TableEdit, given: Sequence[str], arrays: str) -> str:
+def _build_delete(edit: _TableWriteSpec, given: Sequence[str], arrays: str) -> str:
     if len(given) == 1:
         return f"DELETE FROM {edit.table.name} WHERE {_format_columns(given)} = ANY({arrays})"
     return f"DELETE FROM {edit.table.name} WHERE ({_format_columns(given)}) IN (SELECT * FROM unnest({arrays}))"
@@ -643,7 +647,7 @@ def _format_assignments(pairs: Sequence[tuple[str, str]], table: str) -> str:
     )
 
 
-def _format_on_conflict(edit: _TableEdit) -> str:
+def _format_on_conflict(edit: _TableWriteSpec) -> str:
     if not edit.upsert:
         return " ON CONFLICT DO NOTHING" if edit.ignore_conflicts else ""
     key = [column.name for column in edit.table.primary_key.columns]
@@ -659,7 +663,7 @@ def _format_columns(columns: Sequence[str]) -> str:
     return ", ".join(f'"{name}"' for name in columns)
 
 
-_STATEMENT_BUILDERS: dict[str, Callable[[_TableEdit, Sequence[str], str], str]] = {
+_STATEMENT_BUILDERS: dict[str, Callable[[_TableWriteSpec, Sequence[str], str], str]] = {
     "insert": _build_insert,
     "update": _build_update,
     "delete": _build_delete,
@@ -702,7 +706,7 @@ def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
 
 
 @lru_cache
-def _build_sqlite_statement(edit: _TableEdit) -> str:
+def _build_sqlite_statement(edit: _TableWriteSpec) -> str:
     pairs = [(name, "?") for name in edit.columns]  # Python 3.12.0 to 3.12.3 warns about `?1`.
     pairs += edit.get_change_number_column(_CURRENT_CHANGE).items()
     names, values = _format_columns([name for name, _ in pairs]), ", ".join(value for _, value in pairs)

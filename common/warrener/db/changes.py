@@ -11,14 +11,14 @@ from datetime import datetime
 
 from warrener.broker.base import Message
 from warrener.core.ids import InstanceId, RunId
-from warrener.db.rows.commands import AuditEntry, NewRunCommand
-from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
-from warrener.db.rows.events import InboxItemRow, WakeupRow
-from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, ShareUsageRow
-from warrener.db.rows.maps import MapItemsRow, MapRow
-from warrener.db.rows.runs import AnnotationRow, DefinitionRow, RunRow
-from warrener.db.rows.schedules import BackfillRow, OccurrenceRow, ScheduleRow
-from warrener.db.rows.tasks import AttemptRow, DependencyEdge, TaskChange, TaskRow, UsageRow
+from warrener.db.rows.events import EventProcessorInboxRow, TaskWakeupRow
+from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLimitUnitsRow
+from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
+from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
+from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow
+from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate, DependencyEdge, EndedAttemptRow, TaskRow
 from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
@@ -28,10 +28,10 @@ from warrener.scheduling.fleet.quarantine import HostQuarantine
 class RunChanges:
     """Changes to runs and their workflow definitions."""
 
-    definitions: Sequence[DefinitionRow] = ()
+    definitions: Sequence[WorkflowDefinitionRow] = ()
     new: Sequence[RunRow] = ()
     updated: Sequence[RunRow] = ()
-    annotations: list[AnnotationRow] = field(default_factory=list)  # Tags and notes of new runs.
+    annotations: list[RunTagOrNoteRow] = field(default_factory=list)  # Tags and notes of new runs.
 
 
 @dataclass(slots=True)
@@ -39,19 +39,19 @@ class TaskChanges:
     """Changes to tasks and their dependencies."""
 
     new: Sequence[TaskRow] = ()
-    updated: Sequence[TaskChange] = ()
+    updated: Sequence[ConditionalTaskUpdate] = ()
     new_needs: list[DependencyEdge] = field(default_factory=list)
     revised_needs: list[DependencyEdge] = field(default_factory=list)  # Added or changed by a revision.
     removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # Removed by a revision.
 
 
 @dataclass(slots=True)
-class MapChanges:
+class MapTaskChanges:
     """Changes to maps (tasks with `for_each`) and to the stored chunks of their item lists."""
 
-    new: Sequence[MapRow] = ()  # New or restarted maps.
-    updated: Sequence[MapRow] = ()  # Updates their counts and whether they are open.
-    new_items: list[MapItemsRow] = field(default_factory=list)  # Replaces existing chunks.
+    new: Sequence[MapTaskRow] = ()  # New or restarted maps.
+    updated: Sequence[MapTaskRow] = ()  # Updates their counts and whether they are open.
+    new_items: list[MapItemChunkRow] = field(default_factory=list)  # Replaces existing chunks.
     removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)  # Chunks that a new item list lacks.
 
 
@@ -59,14 +59,14 @@ class MapChanges:
 class AttemptChanges:
     """Additions to the history of attempts."""
 
-    ended: list[AttemptRow] = field(default_factory=list)
-    usage: Sequence[UsageRow] = ()  # Replaces an attempt's earlier usage.
+    ended: list[EndedAttemptRow] = field(default_factory=list)
+    usage: Sequence[AttemptUsageRow] = ()  # Replaces an attempt's earlier usage.
     logs: Sequence[LogChunkRow] = ()
     stale_reports: list[StaleReportRow] = field(default_factory=list)
 
 
 @dataclass(slots=True)
-class MessageChanges:
+class BrokerMessageChanges:
     """Changes to the stored broker messages: unsent ones (outbox), handled IDs (inbox), and dead letters."""
 
     outgoing: Sequence[tuple[int, Message]] = ()  # Messages to add to the outbox, each with its shard.
@@ -76,17 +76,17 @@ class MessageChanges:
 
 
 @dataclass(slots=True)
-class CommandChanges:
+class RunCommandChanges:
     """Changes to the queue of run commands, and the results of executed commands."""
 
     new: list[NewRunCommand] = field(default_factory=list)
     done: list[int] = field(default_factory=list)  # IDs of commands that were executed.
     deferred: Sequence[tuple[int, bool]] = ()  # Command IDs, each with its new `deferred` flag.
-    audit_entries: list[AuditEntry] = field(default_factory=list)
+    audit_entries: list[RunAuditEntry] = field(default_factory=list)
 
 
 @dataclass(slots=True)
-class WorkerChanges:
+class WorkerFailureChanges:
     """Changes to the records of worker crashes and host failures."""
 
     crashes: list[WorkerCrashRow] = field(default_factory=list)
@@ -99,13 +99,13 @@ class WorkerChanges:
 
 
 @dataclass(slots=True)
-class LimitChanges:
+class LimitUsageChanges:
     """Changes to the recorded usage of concurrency limits and of fair shares."""
 
-    retained: list[RetainedLimitRow] = field(default_factory=list)
+    retained: list[RetainedLimitUnitsRow] = field(default_factory=list)
     released: list[tuple[RunId, int, str]] = field(default_factory=list)  # None of them is also in `retained`.
     expired_holds: Sequence[LimitHoldRow] = ()  # Deleted unless they were renewed in the meantime.
-    share_usage: Sequence[ShareUsageRow] = ()
+    share_usage: Sequence[FairShareUsageRow] = ()
 
 
 @dataclass(slots=True)
@@ -114,17 +114,17 @@ class ScheduleChanges:
 
     updated: list[ScheduleRow] = field(default_factory=list)  # Updates their progress.
     backfills: list[BackfillRow] = field(default_factory=list)  # Updates their progress.
-    occurrences: list[OccurrenceRow] = field(default_factory=list)  # New rows, or updates of waiting ones.
+    occurrences: list[ScheduleOccurrenceRow] = field(default_factory=list)  # New rows, or updates of waiting ones.
     refreshes: Sequence[tuple[int, str]] = ()  # Schedules that their leaders must reload, with shards.
     done_refreshes: list[int] = field(default_factory=list)  # IDs of processed refreshes.
 
 
 @dataclass(slots=True)
-class EventChanges:
+class EventProcessorQueueChanges:
     """Changes to the queues between the event processor and the shard leaders."""
 
-    inbox_items: list[InboxItemRow] = field(default_factory=list)
-    wakeups: list[WakeupRow] = field(default_factory=list)
+    inbox_items: list[EventProcessorInboxRow] = field(default_factory=list)
+    wakeups: list[TaskWakeupRow] = field(default_factory=list)
     done_wakeups: list[int] = field(default_factory=list)  # IDs of processed wakeups.
 
 
@@ -139,12 +139,12 @@ class ChangeSet:
     epochs: Mapping[int, int] = field(default_factory=dict)
     runs: RunChanges = field(default_factory=RunChanges)
     tasks: TaskChanges = field(default_factory=TaskChanges)
-    maps: MapChanges = field(default_factory=MapChanges)
+    maps: MapTaskChanges = field(default_factory=MapTaskChanges)
     attempts: AttemptChanges = field(default_factory=AttemptChanges)
-    messages: MessageChanges = field(default_factory=MessageChanges)
-    commands: CommandChanges = field(default_factory=CommandChanges)
-    workers: WorkerChanges = field(default_factory=WorkerChanges)
-    limits: LimitChanges = field(default_factory=LimitChanges)
+    messages: BrokerMessageChanges = field(default_factory=BrokerMessageChanges)
+    commands: RunCommandChanges = field(default_factory=RunCommandChanges)
+    workers: WorkerFailureChanges = field(default_factory=WorkerFailureChanges)
+    limits: LimitUsageChanges = field(default_factory=LimitUsageChanges)
     schedules: ScheduleChanges = field(default_factory=ScheduleChanges)
-    events: EventChanges = field(default_factory=EventChanges)
+    events: EventProcessorQueueChanges = field(default_factory=EventProcessorQueueChanges)
     alerts: list[tuple[Alert, datetime]] = field(default_factory=list)  # Raised or resolved, with the time.

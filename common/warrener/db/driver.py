@@ -1,4 +1,4 @@
-"""The interface to a database backend, and `PendingWrite`, which keeps overlapping `Store.apply` calls in order.
+"""The interface to a database backend, and `PendingDatabaseWrite`, which orders overlapping `Store.apply` calls.
 
 Each write waits for the previous one, and fails if that one failed.
 """
@@ -16,7 +16,7 @@ from warrener.core.errors import DependentWriteError
 from warrener.db.changes import ChangeSet
 
 
-class PendingWrite:
+class PendingDatabaseWrite:
     """Lets a database write wait for the previous one, and learn whether that one failed.
 
     It stands for one `Store.apply` call. The call runs inside this context, and an exception marks it as failed.
@@ -62,7 +62,7 @@ class DatabaseDriver(Protocol):
         """Run a function in one transaction of the given mode, and return its result."""
         ...
 
-    async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
+    async def apply(self, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
         """Call `read` and write the changes that it returns, after the `previous` write, if any, has committed."""
         ...
 

@@ -11,7 +11,7 @@ from sqlalchemy import URL, Connection, Engine, create_engine
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from warrener.db.change_writer import write_to_postgresql
-from warrener.db.driver import ChangeProducer, PendingWrite, T, TransactionMode
+from warrener.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
 from warrener.fs.threads import await_uninterruptibly
 
 _STATEMENT_TIMEOUT_S = 60.0
@@ -31,10 +31,10 @@ _INDEX_ONLY_SETTINGS = {
 """Settings that make a scheduler's statements always use indexes, regardless of table size and statistics."""
 
 
-class _DeferredConnection:
+class _WriteOrderingConnection:
     """A connection proxy that delays every use until the previous write, on another connection, has committed."""
 
-    def __init__(self, connection: Connection, previous: PendingWrite) -> None:
+    def __init__(self, connection: Connection, previous: PendingDatabaseWrite) -> None:
         self._connection, self._previous = connection, previous
         self.dialect = connection.dialect
 
@@ -43,8 +43,8 @@ class _DeferredConnection:
         return getattr(self._connection, name)
 
 
-def _defer_connection(connection: Connection, previous: PendingWrite | None) -> Connection:
-    return connection if previous is None else cast("Connection", _DeferredConnection(connection, previous))
+def _defer_connection(connection: Connection, previous: PendingDatabaseWrite | None) -> Connection:
+    return connection if previous is None else cast("Connection", _WriteOrderingConnection(connection, previous))
 
 
 class PostgresqlDriver:
@@ -59,7 +59,7 @@ class PostgresqlDriver:
         )
         self._read_lock = asyncio.Lock()
 
-    async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
+    async def apply(self, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
         """Run `read` while the previous call's changes are still being written, then write its own changes."""
         async with AsyncExitStack() as stack:
             async with self._read_lock:

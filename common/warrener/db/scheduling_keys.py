@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Any
 from urllib.parse import quote, unquote
 
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey

@@ -22,7 +22,7 @@ from sqlalchemy.exc import OperationalError
 
 from warrener.core.errors import StoreRejectedError, StoreUnavailableError
 from warrener.db.base import Transaction
-from warrener.db.driver import ChangeProducer, DatabaseDriver, PendingWrite, T, TransactionMode
+from warrener.db.driver import ChangeProducer, DatabaseDriver, PendingDatabaseWrite, T, TransactionMode
 from warrener.fs.threads import await_uninterruptibly
 
 _CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
@@ -110,7 +110,7 @@ class SqliteDriver:
         self._file.record_identity()
         return result
 
-    async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
+    async def apply(self, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
         return await _apply_after(self, read, previous)
 
     async def close(self) -> None:
@@ -130,7 +130,7 @@ class InlineSqliteDriver:
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         return _run_in_transaction(self._engine, work, mode)
 
-    async def apply(self, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
+    async def apply(self, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
         return await _apply_after(self, read, previous)
 
     async def close(self) -> None:
@@ -196,7 +196,7 @@ def _run_in_transaction(engine: Engine, work: Callable[[Connection], T], mode: T
             raise
 
 
-async def _apply_after(database: DatabaseDriver, read: ChangeProducer[T], previous: PendingWrite | None) -> T:
+async def _apply_after(database: DatabaseDriver, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
     """Wait for the previous write, then run `read` and write its changes in one transaction."""
     if previous is not None:
         await previous.wait()

@@ -25,17 +25,17 @@ from sqlalchemy.exc import DataError as BadValueError
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 
 from warrener.core.closeable import AsyncCloseable
-from warrener.core.credentials import has_unescaped_at_sign
 from warrener.core.errors import (
     InvalidSettingsError,
     StoreRejectedError,
     StoreUnavailableError,
     explain_connection_error,
 )
+from warrener.core.redaction import has_unescaped_at_sign
 from warrener.db import migrations
-from warrener.db.base import Installation, RestorePoint, Transaction
+from warrener.db.base import BackupRestoreRecord, InstallationInfo, Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.driver import DatabaseDriver, PendingWrite, T, TransactionMode
+from warrener.db.driver import DatabaseDriver, PendingDatabaseWrite, T, TransactionMode
 from warrener.db.postgresql import PostgresqlDriver
 from warrener.db.sqlite import SqliteDriver, raise_if_corrupt
 from warrener.db.tables import installation, restore_points, shards
@@ -85,9 +85,9 @@ class SqlStore(AsyncCloseable):
 
     def __init__(self, database: DatabaseDriver) -> None:
         self._database = database
-        self._last_write = PendingWrite()
+        self._last_write = PendingDatabaseWrite()
 
-    async def migrate(self, *, shards: int) -> Installation:
+    async def migrate(self, *, shards: int) -> InstallationInfo:
         try:
             done = await self._run(migrations.is_up_to_date, "read")
         except StoreUnavailableError as error:
@@ -105,7 +105,7 @@ class SqlStore(AsyncCloseable):
         return await self._run(lambda connection: work(Transaction(connection)), "transact")
 
     async def apply(self, work: Callable[[Transaction], tuple[T, ChangeSet]]) -> T:
-        previous, current = self._last_write, PendingWrite()
+        previous, current = self._last_write, PendingDatabaseWrite()
         self._last_write = current
 
         def read(connection: Connection) -> tuple[T, ChangeSet]:
@@ -160,7 +160,7 @@ def _read_database_time(connection: Connection) -> datetime:
     return now
 
 
-def _ensure_installation(connection: Connection, shard_count: int) -> Installation:
+def _ensure_installation(connection: Connection, shard_count: int) -> InstallationInfo:
     migrations.acquire_lock(connection)
     found: int | None = connection.scalar(select(installation.c.shards))
     if found is None:
@@ -170,7 +170,9 @@ def _ensure_installation(connection: Connection, shard_count: int) -> Installati
             [{"shard": shard, "leader": None, "epoch": 0, "heartbeat": 0} for shard in range(shard_count)],
         )
     restored = connection.execute(select(restore_points).order_by(restore_points.c.number))
-    return Installation(shard_count if found is None else found, tuple(RestorePoint(*row) for row in restored))
+    return InstallationInfo(
+        shard_count if found is None else found, tuple(BackupRestoreRecord(*row) for row in restored)
+    )
 
 
 def _is_data_error(error: Exception) -> bool:

@@ -49,16 +49,16 @@ from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.ids import DEFAULT_PROJECT, RANDOM_PREFIX_LENGTH
 from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
-from warrener.db.rows.commands import AuditEntry
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
-from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
-from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, ShareUsageRow, TokenBucketRow
-from warrener.db.rows.maps import MapItemsRow, MapRow
-from warrener.db.rows.runs import AnnotationRow, DefinitionRow, RunRow
-from warrener.db.rows.schedules import BackfillRow, DeploymentRow, OccurrenceRow, ScheduleRow
-from warrener.db.rows.shards import SchedulerRow, ShardRow
-from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.rows.tasks import AttemptRow, RunTimeRow, UsageRow
+from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLimitUnitsRow, TokenBucketRow
+from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.run_commands import RunAuditEntry
+from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
+from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
+from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
+from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, TaskDurationRow
 from warrener.db.rows.workers import WorkerCrashRow, WorkerRow
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.circuits import Circuit
@@ -86,7 +86,7 @@ def to_microseconds(moment: datetime) -> int:
     return (moment - _EPOCH) // _MICROSECOND
 
 
-class Timestamp(TypeDecorator[datetime]):
+class TimestampColumnType(TypeDecorator[datetime]):
     """A column type for timezone-aware datetimes, which are stored as microseconds since 1970.
 
     Reading never fails. A number outside the supported range is read as the nearest valid time.
@@ -125,7 +125,7 @@ class Timestamp(TypeDecorator[datetime]):
         return nearest
 
 
-class DeadlineTimestamp(Timestamp):
+class DeadlineColumnType(TimestampColumnType):
     """A column type for deadlines, which can also hold `NEVER` for a task without one."""
 
     cache_ok = True
@@ -146,7 +146,7 @@ def parse_headers(text: str) -> dict[str, str]:
     return {str(name): str(value) for name, value in found.items()} if isinstance(found, dict) else {}
 
 
-class Headers(TypeDecorator[Mapping[str, str]]):
+class MessageHeadersColumnType(TypeDecorator[Mapping[str, str]]):
     """A column type that reads the headers of a message. Only the change writer writes them, with `format_headers`."""
 
     impl = Text
@@ -211,8 +211,8 @@ def build_creation_key(run: ColumnElement[Any]) -> ColumnElement[str]:
 
 Serial = BigInteger().with_variant(Integer, "sqlite")
 
-_TYPES_BY_NAME = {"shard": SmallInteger, "deadline_at": DeadlineTimestamp, "headers": Headers}
-_TYPES_BY_HINT = {float: Double, bool: Boolean, datetime: Timestamp, bytes: LargeBinary}
+_TYPES_BY_NAME = {"shard": SmallInteger, "deadline_at": DeadlineColumnType, "headers": MessageHeadersColumnType}
+_TYPES_BY_HINT = {float: Double, bool: Boolean, datetime: TimestampColumnType, bytes: LargeBinary}
 
 
 @cache
@@ -279,18 +279,18 @@ restore_points = Table(
     metadata,
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("last_run", Text, nullable=False),  # The newest run in the backup.
-    Column("at", Timestamp, nullable=False),
+    Column("at", TimestampColumnType, nullable=False),
 )
 
-shards = _build_table("shards", ShardRow, ["shard"], int_type=BigInteger)
+shards = _build_table("shards", ShardLeaseRow, ["shard"], int_type=BigInteger)
 
-schedulers = _build_table("schedulers", SchedulerRow, ["name"], int_type=BigInteger)
+schedulers = _build_table("schedulers", SchedulerHeartbeatRow, ["name"], int_type=BigInteger)
 
 workers = _build_table("workers", WorkerRow, ["name"], disk_free_mib=BigInteger)
 
 workflows = _build_table(
     "workflows",
-    DefinitionRow,
+    WorkflowDefinitionRow,
     ["digest"],
     _build_partial_index("workflows_package", text("package IS NOT NULL"), "package"),
 )
@@ -302,7 +302,7 @@ packages = Table(
     Column("key", Text, nullable=False),
     # The chunk digests in order, separated by spaces. Empty until the upload is complete.
     Column("chunks", Text, nullable=False),
-    Column("offered_at", Timestamp, nullable=False),
+    Column("offered_at", TimestampColumnType, nullable=False),
 )
 
 package_chunks = Table(
@@ -317,7 +317,9 @@ runs = _build_table(
     "runs",
     RunRow,
     ["id"],
-    Column("restored_at", Timestamp),  # When the run was restored from the archive. Retention counts from then.
+    Column(
+        "restored_at", TimestampColumnType
+    ),  # When the run was restored from the archive. Retention counts from then.
     _build_partial_index("runs_inheriting", INHERITS_ORIGIN, "id"),
     _build_partial_index("runs_queued", IS_QUEUED, text(format_creation_key("id"))),
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
@@ -359,25 +361,27 @@ tasks = Table(
     Column("groups", Text, nullable=False, server_default=text("'[]'")),
     Column("priority", SmallInteger, nullable=False),
     Column("slots", Integer, nullable=False),
-    Column("deadline_at", DeadlineTimestamp, nullable=False),
+    Column("deadline_at", DeadlineColumnType, nullable=False),
     Column("fanout", Integer, nullable=False),  # The number of tasks that depend on this one.
     Column("state", Text, nullable=False),
     Column("unmet_needs", Integer, nullable=False),  # The number of dependencies that the task still waits for.
     Column("level", SmallInteger, nullable=False),  # 9 minus the priority, reduced by ageing. Level 0 starts first.
     # The expected seconds until the run ends, negated so that the longest path sorts first.
     Column("minus_path_s", Double, nullable=False),
-    Column("ready_at", Timestamp),
-    Column("queued_at", Timestamp),  # Orders ready tasks. See `warrener.scheduling.ordering.QueueTimeAssigner`.
+    Column("ready_at", TimestampColumnType),
+    Column(
+        "queued_at", TimestampColumnType
+    ),  # Orders ready tasks. See `warrener.scheduling.ordering.QueueTimeAssigner`.
     # When the next retry delay, start timeout, dispatch timeout or lease expires. Ageing does not use this column.
-    Column("due_at", Timestamp),
+    Column("due_at", TimestampColumnType),
     Column("attempt", Integer, nullable=False),
     Column("tries", Integer, nullable=False),  # The number of failed attempts that count against `retry`.
     Column("requeues", Integer, nullable=False),  # The number of consecutive attempts that were lost or never started.
     Column("worker", Text),
     Column("instance_id", Text),
-    Column("dispatched_at", Timestamp),
-    Column("started_at", Timestamp),
-    Column("finished_at", Timestamp),
+    Column("dispatched_at", TimestampColumnType),
+    Column("started_at", TimestampColumnType),
+    Column("finished_at", TimestampColumnType),
     Column("cause", Text),
     Column("message", Text),
     Column("exit_code", Integer),
@@ -388,9 +392,9 @@ tasks = Table(
     Column("first_attempt", Integer),  # Earlier attempts did different work and are never resumed. NULL means 1.
     Column("parent", Integer),  # The task number of the map, if this task is a map item.
     Column("flags", SmallInteger, nullable=False, server_default=text("0")),  # A combination of `TaskFlag` values.
-    Column("base_urgency", Text),  # The task's own `Urgency` as JSON, while it inherits a higher one.
-    Column("wait_type", Text),  # The `WaitType` of a deferred task.
-    Column("wait_state", Text),  # A `WaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
+    Column("base_urgency", Text),  # The task's own `TaskUrgency` as JSON, while it inherits a higher one.
+    Column("wait_type", Text),  # The `DeferredWaitType` of a deferred task.
+    Column("wait_state", Text),  # A `TaskWaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
     Column("child_run", Text),  # The child run for which a deferred task is waiting.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
@@ -408,7 +412,7 @@ IS_TAG = text("n > 0")
 
 run_annotations = _build_table(
     "run_annotations",
-    AnnotationRow,
+    RunTagOrNoteRow,
     ["run", "n"],
     _build_partial_index("run_annotations_tag", IS_TAG, "text", text(format_creation_key("run"))),
 )
@@ -423,13 +427,13 @@ needs = Table(
     PrimaryKeyConstraint("run", "upstream", "n"),
 )
 
-maps = _build_table("maps", MapRow, ["run", "n"], _build_partial_index("maps_open", IS_OPEN, "shard"))
+maps = _build_table("maps", MapTaskRow, ["run", "n"], _build_partial_index("maps_open", IS_OPEN, "shard"))
 
-items = _build_table("items", MapItemsRow, ["run", "n", "first"])
+items = _build_table("items", MapItemChunkRow, ["run", "n", "first"])
 
-attempts = _build_table("attempts", AttemptRow, ["run", "n", "attempt"])
+attempts = _build_table("attempts", EndedAttemptRow, ["run", "n", "attempt"])
 
-usage = _build_table("usage", UsageRow, ["run", "n", "attempt"])
+usage = _build_table("usage", AttemptUsageRow, ["run", "n", "attempt"])
 
 configuration = _build_table(
     "configuration", SettingRow, ["name"], UniqueConstraint("version", name="configuration_version")
@@ -438,9 +442,9 @@ configuration = _build_table(
 targets = _build_table("targets", ConfigFileRow, ["version"])
 scheduling = _build_table("scheduling", ConfigFileRow, ["version"])
 
-run_times = _build_table("run_times", RunTimeRow, ["workflow", "task"], Index("run_times_at", "at"))
+run_times = _build_table("run_times", TaskDurationRow, ["workflow", "task"], Index("run_times_at", "at"))
 
-suspensions = _build_table("suspensions", SuspensionRow, ["scope", "name"])
+suspensions = _build_table("suspensions", PauseOrDrainRow, ["scope", "name"])
 
 limits = Table(
     "limits",
@@ -452,16 +456,16 @@ limits = Table(
     Column("burst", Integer),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
-    Column("at", Timestamp, nullable=False),
+    Column("at", TimestampColumnType, nullable=False),
 )
 
 buckets = _build_table("buckets", TokenBucketRow, ["name"])
 
-retained_limits = _build_table("retained_limits", RetainedLimitRow, ["run", "n", "name"])
+retained_limits = _build_table("retained_limits", RetainedLimitUnitsRow, ["run", "n", "name"])
 
 holds = _build_table("holds", LimitHoldRow, ["id"])
 
-share_usage = _build_table("share_usage", ShareUsageRow, ["task_queue", "key", "scheduler"])
+share_usage = _build_table("share_usage", FairShareUsageRow, ["task_queue", "key", "scheduler"])
 
 limit_allocations = Table(
     "limit_allocations",
@@ -494,14 +498,14 @@ outbox = Table(
     Column("priority", SmallInteger, nullable=False),
     Column("mandatory", Boolean, nullable=False),
     Column("correlation_id", Text),
-    Column("headers", Headers, nullable=False),
+    Column("headers", MessageHeadersColumnType, nullable=False),
 )
 
 inbox = Table(
     "inbox",
     metadata,
     Column("message_id", Text, primary_key=True),
-    Column("at", Timestamp, nullable=False),
+    Column("at", TimestampColumnType, nullable=False),
     Index("inbox_at", "at"),
 )
 
@@ -512,7 +516,7 @@ run_commands = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("run", Text, nullable=False),
     Column("action", Text, nullable=False),  # The action, such as cancel, retry, rerun, skip, pause or resume.
-    Column("at", Timestamp, nullable=False),
+    Column("at", TimestampColumnType, nullable=False),
     Column("reason", Text),
     Column("detail", Text),  # The affected tasks and further options, as JSON.
     Column("actor", Text),
@@ -522,7 +526,9 @@ run_commands = Table(
     Index("run_commands_run", "run", "id"),
 )
 
-audit_entries = _build_table("audit_entries", AuditEntry, ["id"], _build_id_column(), Index("audit_entries_run", "run"))
+audit_entries = _build_table(
+    "audit_entries", RunAuditEntry, ["id"], _build_id_column(), Index("audit_entries_run", "run")
+)
 
 logs = _build_table("logs", LogChunkRow, ["run", "n", "attempt", "stream", "start"])
 
@@ -541,14 +547,16 @@ alerts = Table(
     Column("message_id", Text),  # The ID of the `alert/1` message, or NULL if the alert was written directly.
     Column("incident", Text, nullable=False),
     *_build_columns(Alert),
-    Column("at", Timestamp, nullable=False),
+    Column("at", TimestampColumnType, nullable=False),
     # The alert processor, which runs in every gossip service, writes the following columns.
-    Column("processed_at", Timestamp),  # When the alert was added to notifications or found to be a duplicate.
+    Column(
+        "processed_at", TimestampColumnType
+    ),  # When the alert was added to notifications or found to be a duplicate.
     # How often the alert was raised again while it was open.
     Column("repeats", Integer, nullable=False, server_default=text("0")),
-    Column("resolved_at", Timestamp),
+    Column("resolved_at", TimestampColumnType),
     Column("resolution", Text),
-    Column("acked_at", Timestamp),
+    Column("acked_at", TimestampColumnType),
     Column("acked_by", Text),
     Column("note", Text),
     UniqueConstraint("message_id", name="alerts_message"),
@@ -567,7 +575,7 @@ notifications = _build_table(
 
 email_addresses = _build_table("email_addresses", EmailAddressRow, ["owner"])
 
-deployed = _build_table("deployed", DeploymentRow, ["schedule", "version"], Index("deployed_digest", "digest"))
+deployed = _build_table("deployed", WorkflowDeploymentRow, ["schedule", "version"], Index("deployed_digest", "digest"))
 
 schedules = _build_table(
     "schedules",
@@ -588,7 +596,7 @@ schedule_refreshes = Table(
 
 occurrences = _build_table(
     "occurrences",
-    OccurrenceRow,
+    ScheduleOccurrenceRow,
     ["schedule", "logical_time", "origin", "origin_type"],
     Index("occurrences_at", "at"),
     _build_partial_index("occurrences_waiting", IS_WAITING, "schedule", "logical_time"),
@@ -598,7 +606,7 @@ compacted_occurrences = Table(
     "compacted_occurrences",
     metadata,
     Column("schedule", Text, nullable=False),
-    Column("day", Timestamp, nullable=False),  # The start of the day in UTC.
+    Column("day", TimestampColumnType, nullable=False),  # The start of the day in UTC.
     Column("started", Integer, nullable=False),
     Column("skipped", Integer, nullable=False),
     # A zlib-compressed bitmap with one bit per second of the day, set for the logical time of each run.
@@ -606,7 +614,7 @@ compacted_occurrences = Table(
     # The same kind of bitmap for times that were due but got no run.
     Column("skipped_seconds", LargeBinary, nullable=False),
     # The earliest logical time that the schedule itself fired, excluding backfills.
-    Column("first_clock_at", Timestamp),
+    Column("first_clock_at", TimestampColumnType),
     PrimaryKeyConstraint("schedule", "day"),
 )
 
@@ -615,9 +623,9 @@ run_outcomes = Table(  # The final states of deleted top-level runs, for the tas
     metadata,
     Column("run", Text, primary_key=True),
     Column("workflow", Text, nullable=False),  # PROJECT/NAME
-    Column("time", Timestamp, nullable=False),  # The run's logical time, or else the time it was accepted.
+    Column("time", TimestampColumnType, nullable=False),  # The run's logical time, or else the time it was accepted.
     Column("state", Text),  # NULL marks that the workflow's outcomes up to this time were deleted.
-    Column("finished_at", Timestamp, nullable=False),
+    Column("finished_at", TimestampColumnType, nullable=False),
     Index("run_outcomes_times", "workflow", "time", "run"),
 )
 
@@ -635,7 +643,7 @@ backfills = _build_table(
 
 
 def _build_event_table(name: str, row: type, keys: int, *indexes: str) -> Table:
-    """Create a table for `KeyedTable` from a row class whose first `keys` fields form the primary key.
+    """Create a table for `KeyedTableAccessor` from a row class whose first `keys` fields form the primary key.
 
     Each index is given as space-separated column names, and omits the rows in which its last column is NULL.
     """
@@ -652,22 +660,22 @@ journal = Table(
     Column("id", SmallInteger, primary_key=True, autoincrement=False),  # The table's only row also serves as the lock.
     Column("offset", BigInteger, nullable=False),
 )
-inbox_items = _build_event_table("inbox_items", events.InboxItemRow, 1)
-wakeups = _build_event_table("wakeups", events.WakeupRow, 1)
-entries = _build_event_table("entries", events.JournalEntryRow, 1, "topic offset", "key topic offset", "due_at")
+inbox_items = _build_event_table("inbox_items", events.EventProcessorInboxRow, 1)
+wakeups = _build_event_table("wakeups", events.TaskWakeupRow, 1)
+entries = _build_event_table("entries", events.EventJournalEntryRow, 1, "topic offset", "key topic offset", "due_at")
 datasets = _build_event_table("datasets", events.DatasetRow, 1, "due_at")
 versions = _build_event_table(
     "versions", events.DatasetVersionRow, 1, "topic partition offset", "topic offset", "root", "key"
 )
 reads = _build_event_table("reads", events.DatasetReadRow, 2, "offset")
-links = _build_event_table("links", events.TopicLinkRow, 3, "topic role")
-consumers = _build_event_table("consumers", events.ConsumerRow, 1, "due_at")
-deliveries = _build_event_table("deliveries", events.DeliveryRow, 2, "consumer outcome offset", "key", "offset")
-pending_batches = _build_event_table("pending_batches", events.PendingBatchRow, 2, "consumer due_at")
-waits = _build_event_table("waits", events.WaitRow, 1, "run", "due_at")
-interests = _build_event_table("interests", events.WaitInterestRow, 3, "wait")
+links = _build_event_table("links", events.WorkflowTopicLinkRow, 3, "topic role")
+consumers = _build_event_table("consumers", events.EventConsumerRow, 1, "due_at")
+deliveries = _build_event_table("deliveries", events.EventDeliveryRow, 2, "consumer outcome offset", "key", "offset")
+pending_batches = _build_event_table("pending_batches", events.PendingEventBatchRow, 2, "consumer due_at")
+waits = _build_event_table("waits", events.TaskWaitRow, 1, "run", "due_at")
+interests = _build_event_table("interests", events.TaskWaitTopicRow, 3, "wait")
 inherited_urgencies = _build_event_table("inherited_urgencies", events.InheritedUrgencyRow, 1)
-results = _build_event_table("results", events.CacheEntryRow, 1, "root", "due_at")
-cache_stats = _build_event_table("cache_stats", events.CacheStatsRow, 1)
+results = _build_event_table("results", events.ResultCacheEntryRow, 1, "root", "due_at")
+cache_stats = _build_event_table("cache_stats", events.ResultCacheStatsRow, 1)
 circuits = _build_event_table("circuits", Circuit, 1)
-subscriptions = _build_event_table("subscriptions", events.SubscriptionRow, 1)
+subscriptions = _build_event_table("subscriptions", events.EventSubscriptionRow, 1)

@@ -40,7 +40,7 @@ class EnvironmentRequest:
     python: str | None = None
 
 
-class BuildContext(ABC):
+class EnvironmentBuildContext(ABC):
     """The directory of a running build, and the means to run commands in it. The service implements this class.
 
     Attributes:
@@ -69,7 +69,7 @@ class BuildContext(ABC):
 
 
 @dataclass(frozen=True, slots=True)
-class BuildPlan:
+class EnvironmentBuildPlan:
     """How to build a requested environment on this host.
 
     Attributes:
@@ -82,7 +82,7 @@ class BuildPlan:
     """
 
     platform: str
-    install: Callable[[BuildContext], Awaitable[None]]
+    install: Callable[[EnvironmentBuildContext], Awaitable[None]]
     python: str | None = None
     site_packages: str | None = None
 
@@ -116,7 +116,7 @@ class EnvironmentBuilder(ABC):
         """
 
     @abstractmethod
-    async def plan(self, request: EnvironmentRequest) -> BuildPlan:
+    async def plan(self, request: EnvironmentRequest) -> EnvironmentBuildPlan:
         """Return the plan for a request. This is called for every task, so it must be fast and install nothing.
 
         Raises:

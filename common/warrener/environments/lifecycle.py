@@ -70,7 +70,7 @@ def is_damaged(directory: Path) -> bool:
     return os.path.lexists(directory / _DAMAGED_MARKER)
 
 
-class IntegrityChecker:
+class EnvironmentIntegrityChecker:
     """Detects missing or modified files in completed environments."""
 
     def __init__(self) -> None:

@@ -12,18 +12,18 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import format_timestamp
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import DatasetRow, DatasetVersionRow, DeliveryOutcome
+from warrener.db.rows.events import DatasetRow, DatasetVersionRow, EventDeliveryOutcome
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, append_subscription_events, parse_event_filter
 from warrener.events.result_cache import find_derived_results, invalidate_results
 from warrener.events.topics import get_display_name, split_data_path
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
-from warrener.scheduling.partitions import VersionState, derive_version_state, rank_version_state
+from warrener.scheduling.dataset_paths import DatasetVersionState, derive_version_state, rank_version_state
 from warrener.scheduling.retries import format_duration
 
 _MAX_SCANNED_VERSIONS = 1_000
 
 
-class Announcement(NamedTuple):
+class DatasetAnnouncement(NamedTuple):
     """A notice that a new version of the data set partition `dataset` exists.
 
     A later announcement with the same `key` is a duplicate.
@@ -53,7 +53,9 @@ def serialize_version(version: DatasetVersionRow) -> dict[str, Json]:
     return {"dataset": get_display_name(version.topic), "segments": segments, **fields}
 
 
-def announce(journal: EventJournal, project: str, announcements: Sequence[Announcement]) -> list[DatasetVersionRow]:
+def announce(
+    journal: EventJournal, project: str, announcements: Sequence[DatasetAnnouncement]
+) -> list[DatasetVersionRow]:
     """Record a new data set version for each announcement, and return the versions.
 
     For a duplicate announcement, the version that was recorded earlier is returned.
@@ -108,11 +110,11 @@ def retract_version(
     journal: EventJournal, project: str, version: DatasetVersionRow, actor: str, reason: str
 ) -> DatasetVersionRow:
     """Mark a data set version as retracted, so that it is never used again, and return the updated version."""
-    if version.state == VersionState.RETRACTED:
+    if version.state == DatasetVersionState.RETRACTED:
         return version
     message = f"by {actor} at {format_timestamp(journal.now)}{': ' * bool(reason)}{reason}"
     return _update_version(
-        journal, project, version, version._replace(state=VersionState.RETRACTED, reason=message), actor
+        journal, project, version, version._replace(state=DatasetVersionState.RETRACTED, reason=message), actor
     )
 
 
@@ -150,8 +152,8 @@ def _replay_version(rows: EventQueries, version: DatasetVersionRow) -> None:
         _MAX_SCANNED_VERSIONS, after=version.offset - 1, topic=version.topic, key=version.partition
     )
     offsets = (item.offset for item in entries if json.loads(item.body)["value"]["offset"] == version.offset)
-    missed = rows.deliveries.list_where_in("offset", offsets, outcome=DeliveryOutcome.WITHDRAWN)
-    rows.deliveries.put(*(item._replace(outcome=DeliveryOutcome.REPLAYED) for item in missed))
+    missed = rows.deliveries.list_where_in("offset", offsets, outcome=EventDeliveryOutcome.WITHDRAWN)
+    rows.deliveries.put(*(item._replace(outcome=EventDeliveryOutcome.REPLAYED) for item in missed))
 
 
 def _publish_version(
@@ -167,7 +169,7 @@ def _publish_version(
     journal.append(row.topic, row.partition, dump_json(body))
     journal.changed_keys.add((row.topic, row.partition))
     if (failed_checks := _list_failed_checks(row)) or (before is not None and _list_failed_checks(before)):
-        is_blocked = row.state == VersionState.BLOCKED
+        is_blocked = row.state == DatasetVersionState.BLOCKED
         message = (
             f"has failed {', '.join(failed_checks)}{', and is blocked' * is_blocked}"
             if failed_checks
@@ -188,7 +190,7 @@ def _publish_version(
 
 
 def _list_failed_checks(row: DatasetVersionRow) -> list[str]:
-    checks = {} if row.state == VersionState.RETRACTED else json.loads(row.checks)
+    checks = {} if row.state == DatasetVersionState.RETRACTED else json.loads(row.checks)
     return [name for name, result in checks.items() if result != "passed"]
 
 

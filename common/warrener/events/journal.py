@@ -24,14 +24,14 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import DAY
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.events import CacheStatsRow, ConsumerRow, DeliveryOutcome, JournalEntryRow
+from warrener.db.rows.events import EventConsumerRow, EventDeliveryOutcome, EventJournalEntryRow, ResultCacheStatsRow
 from warrener.events.topics import format_topic, get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.workflow.spec.data import EVENT_RETENTION
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.spec.data_fields import EVENT_RETENTION
+from warrener.workflow.templates.filters import TemplateCostBudget
 
 EXPRESSION_BUDGET = 2_000_000
-"""The budget for the expressions that are evaluated for one event, in `EvaluationBudget` units."""
+"""The budget for the expressions that are evaluated for one event, in `TemplateCostBudget` units."""
 _MAX_TRANSACTION_COST = 200_000_000
 TIME_SLICE_S = 0.1
 """The measured CPU time after which a pass ends. It is a backstop for work that the cost estimates miss."""
@@ -54,7 +54,7 @@ class EventJournal:
         self.cache_stats: dict[str, Counter[str]] = defaultdict(Counter)
         self.cost = 0
         self.cpu_clock, self._started_s = cpu_clock, cpu_clock()
-        self._entries: list[JournalEntryRow] = []
+        self._entries: list[EventJournalEntryRow] = []
 
     @property
     def is_over_budget(self) -> bool:
@@ -66,9 +66,9 @@ class EventJournal:
         self.cost, self._started_s = cost, self.cpu_clock()
 
     @contextmanager
-    def open_budget(self) -> Iterator[EvaluationBudget]:
+    def open_budget(self) -> Iterator[TemplateCostBudget]:
         """Provide a cost and CPU limit for evaluating expressions, and add what they use to this transaction's cost."""
-        eval_budget = EvaluationBudget(EXPRESSION_BUDGET)
+        eval_budget = TemplateCostBudget(EXPRESSION_BUDGET)
         try:
             with CpuLimit(self.cpu_clock):
                 yield eval_budget
@@ -78,7 +78,7 @@ class EventJournal:
     def append(self, topic: str, key: str, body: str, *, lines: int = 1, retention: timedelta = EVENT_RETENTION) -> int:
         """Append an entry and return its offset."""
         self.offset += lines
-        self._entries.append(JournalEntryRow(self.offset, topic, key, body, self.now, self.now + retention))
+        self._entries.append(EventJournalEntryRow(self.offset, topic, key, body, self.now, self.now + retention))
         return self.offset
 
     def add_alert(self, alert: Alert) -> None:
@@ -95,7 +95,7 @@ class EventJournal:
             rows.consumers.put(*(item._replace(due_at=self.now) for item in idle))
         rows.wake_waits(self.changed_keys, self.now)
         for project, counts in self.cache_stats.items():
-            row = rows.cache_stats.get_one(project) or CacheStatsRow(project)
+            row = rows.cache_stats.get_one(project) or ResultCacheStatsRow(project)
             rows.cache_stats.put(row._replace(**{name: getattr(row, name) + delta for name, delta in counts.items()}))
         self.tx.write(self.changes)
 
@@ -108,7 +108,7 @@ def open_journal(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_c
     journal.flush()
 
 
-PENDING_OUTCOMES = (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
+PENDING_OUTCOMES = (EventDeliveryOutcome.HELD, EventDeliveryOutcome.DEAD, EventDeliveryOutcome.REPLAYED)
 """The outcomes of the deliveries whose events may still be processed."""
 
 
@@ -146,7 +146,7 @@ SUBSCRIPTION_RETENTION = timedelta(hours=25)
 LINES_PER_ENTRY = 200
 
 
-class EventFilter(NamedTuple):
+class SubscriptionFilter(NamedTuple):
     """The events that a subscription selects. An empty field matches everything."""
 
     topics: frozenset[str]
@@ -160,10 +160,10 @@ class EventFilter(NamedTuple):
 
 
 @lru_cache(maxsize=2 * MAX_SUBSCRIPTIONS)
-def parse_event_filter(rule: str) -> EventFilter:
+def parse_event_filter(rule: str) -> SubscriptionFilter:
     """Parse the filter of a subscription."""
     fields = json.loads(rule)
-    return EventFilter(*(frozenset(fields.get(name, ())) for name in EventFilter._fields))
+    return SubscriptionFilter(*(frozenset(fields.get(name, ())) for name in SubscriptionFilter._fields))
 
 
 def append_subscription_events(journal: EventJournal, subscription: str, lines: Sequence[str]) -> None:
@@ -179,7 +179,7 @@ def publish_event(journal: EventJournal, project: str, name: str, key: str, even
     return journal.append(format_topic("event", project, name), key, dump_json(event))
 
 
-def build_dead_letter_alert(row: ConsumerRow, message: str, *, resolved: bool = False) -> Alert:
+def build_dead_letter_alert(row: EventConsumerRow, message: str, *, resolved: bool = False) -> Alert:
     """Build the single alert that covers all dead letters of a consumer, or its resolution."""
     name = get_display_name(row.name)
     command = "events sources" if row.type == "source" else "data triggers"

@@ -7,21 +7,21 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.db.rows.events import CacheEntryRow, DatasetVersionRow, WaitRow
-from warrener.events.conditions import (
+from warrener.db.rows.events import DatasetVersionRow, ResultCacheEntryRow, TaskWaitRow
+from warrener.events.journal import EventJournal
+from warrener.events.topics import CACHE_TOPIC
+from warrener.events.wait_conditions import (
     CacheCondition,
-    CacheProgress,
+    CacheWaitState,
     load_only_condition,
     with_progress,
 )
-from warrener.events.journal import EventJournal
-from warrener.events.topics import CACHE_TOPIC
 
 _MIN_RETENTION = timedelta(hours=1)
 """The minimum time a result is kept, so that the tasks already waiting for it get it however short its `ttl` is."""
 
 
-def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = None, attempt: int = 0) -> None:
+def finish_leader(journal: EventJournal, wait: TaskWaitRow, output: str | None = None, attempt: int = 0) -> None:
     """Store the output of a finished task in the result cache, if it was the task chosen to compute that cache entry.
 
     Without an output, the entry is deleted, so that the next task waiting for the same key computes it instead.
@@ -45,7 +45,7 @@ def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = Non
         journal.rows.results.put(result._replace(output=output, attempt=attempt, at=journal.now, due_at=due_at))
 
 
-def release_leader(journal: EventJournal, wait: WaitRow) -> WaitRow:
+def release_leader(journal: EventJournal, wait: TaskWaitRow) -> TaskWaitRow:
     """Let the next waiting task compute a cache entry, because the task that was chosen to compute it cannot start.
 
     Returns:
@@ -57,18 +57,18 @@ def release_leader(journal: EventJournal, wait: WaitRow) -> WaitRow:
         journal.rows.results.delete([result.key])
         journal.changed_keys.add((CACHE_TOPIC, result.key))
     journal.cache_stats[wait.project].update(executed=-1, waited=1)
-    condition.progress = CacheProgress(counted="waited")
+    condition.progress = CacheWaitState(counted="waited")
     return with_progress(wait, [condition])
 
 
-def find_derived_results(journal: EventJournal, version: DatasetVersionRow) -> Sequence[CacheEntryRow]:
+def find_derived_results(journal: EventJournal, version: DatasetVersionRow) -> Sequence[ResultCacheEntryRow]:
     """Return the cached results of the runs that have read a data set version."""
     return journal.rows.results.list_where_in(
         "root", (read.run for read in journal.rows.reads.list_where_in("offset", [version.offset]))
     )
 
 
-def invalidate_results(journal: EventJournal, results: Sequence[CacheEntryRow]) -> int:
+def invalidate_results(journal: EventJournal, results: Sequence[ResultCacheEntryRow]) -> int:
     """Invalidate cached results, and return their number.
 
     A result that is still being computed is discarded when its task finishes, so that two tasks never compute it at

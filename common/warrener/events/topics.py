@@ -6,9 +6,9 @@ import hashlib
 from typing import Literal
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_states import WaitType
+from warrener.core.task_states import DeferredWaitType
 
-EVENT_WAIT_TYPES = (WaitType.AWAITS, WaitType.CACHE, WaitType.CALLBACK)
+EVENT_WAIT_TYPES = (DeferredWaitType.AWAITS, DeferredWaitType.CACHE, DeferredWaitType.CALLBACK)
 """The types of the waits that the event processor manages, in the order in which they occur."""
 CACHE_TOPIC = "cache"
 """The topic that notifies waiting tasks when a cache key gets a result, or when its task stops computing it."""
@@ -42,7 +42,7 @@ def format_task_key(ref: TaskRef) -> str:
     return f"{ref.run}/{ref.n}"
 
 
-def format_wait_name(ref: TaskRef, wait_type: WaitType) -> str:
+def format_wait_name(ref: TaskRef, wait_type: DeferredWaitType) -> str:
     """Return the name of a task's wait of the given type."""
     return f"{format_task_key(ref)}/{wait_type}"
 

@@ -1,6 +1,6 @@
 """The plug-in interfaces for external jobs: adapters for other systems, and converters between their data formats.
 
-A package registers a subclass of `ExternalAdapter` in the entry point group `warrener.external_adapters`, and a
+A package registers a subclass of `ExternalJobAdapter` in the entry point group `warrener.external_adapters`, and a
 `FormatConverter` in the group `warrener.converters`. See docs/external-jobs.md for an example.
 """
 
@@ -17,11 +17,11 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from warrener.config.settings import Settings
 from warrener.core.field_types import MessageText, SanitizeForStorage
 from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.core.validation import describe_value, find_non_json, format_path
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.core.validation_messages import describe_value, find_non_json, format_path
 from warrener.messages.sensors import SensorResult
 from warrener.plugins import PluginGroup
-from warrener.scheduling.partitions import validate_partition_path
+from warrener.scheduling.dataset_paths import validate_partition_path
 
 
 def _validate_line(text: str) -> str:
@@ -69,11 +69,11 @@ class ExternalJobRequest:
     callback: str = field(repr=False)
 
 
-class _AdapterModel(BaseModel):
+class _AdapterResultModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", coerce_numbers_to_str=True)
 
 
-class LaunchedJob(_AdapterModel):
+class LaunchedExternalJob(_AdapterResultModel):
     """A job that has been launched in an external system.
 
     Attributes:
@@ -85,7 +85,7 @@ class LaunchedJob(_AdapterModel):
     metadata: _StoredJson = None
 
 
-class JobEnded(_AdapterModel):
+class ExternalJobEnded(_AdapterResultModel):
     """A notification that an external job has succeeded, or has failed if `error` is set."""
 
     id: _JobId
@@ -93,7 +93,7 @@ class JobEnded(_AdapterModel):
     error: Annotated[MessageText, SanitizeForStorage] | None = None
 
 
-class DataAnnounced(_AdapterModel):
+class DatasetVersionAnnounced(_AdapterResultModel):
     """A notification that the partition `dataset` has a new version."""
 
     dataset: Annotated[str, Field(max_length=2_000), AfterValidator(validate_partition_path)]
@@ -101,7 +101,7 @@ class DataAnnounced(_AdapterModel):
     uri: Annotated[str, Field(max_length=2_000), AfterValidator(_validate_line)] = ""
 
 
-class ExternalAdapter(ABC):
+class ExternalJobAdapter(ABC):
     """The base class for adapters, which run jobs in an external system.
 
     Any worker may be asked about any job, so an adapter must not keep state about jobs. Its coroutines run on the
@@ -126,7 +126,7 @@ class ExternalAdapter(ABC):
         self.options, self.settings = options, settings
 
     @abstractmethod
-    async def launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
+    async def launch(self, request: ExternalJobRequest) -> LaunchedExternalJob | None:
         """Start a job, or return the existing job if one was already started with `request.key`.
 
         Args:
@@ -137,7 +137,7 @@ class ExternalAdapter(ABC):
         """
 
     @abstractmethod
-    async def poll(self, job: LaunchedJob) -> SensorResult:
+    async def poll(self, job: LaunchedExternalJob) -> SensorResult:
         """Return the current state of a job.
 
         Args:
@@ -148,7 +148,7 @@ class ExternalAdapter(ABC):
         """
 
     @abstractmethod
-    async def cancel(self, job: LaunchedJob) -> None:
+    async def cancel(self, job: LaunchedExternalJob) -> None:
         """Request the external system to cancel a job.
 
         The call is repeated until `poll` reports that the job has ended, so the job may already be gone.
@@ -171,7 +171,7 @@ class ExternalAdapter(ABC):
         return event.get("state") in ("succeeded", "failed") or "announce" in event
 
     @classmethod
-    def parse_notifications(cls, event: Json) -> Iterable[JobEnded | DataAnnounced]:
+    def parse_notifications(cls, event: Json) -> Iterable[ExternalJobEnded | DatasetVersionAnnounced]:
         """Convert an event that has passed `filter` to notifications. Like `filter`, this must not perform I/O.
 
         Args:
@@ -182,11 +182,11 @@ class ExternalAdapter(ABC):
         """
         announced = event.get("announce", [])
         for entry in announced if isinstance(announced, list) else [announced]:
-            yield DataAnnounced.model_validate({"dataset": entry} if isinstance(entry, str) else entry)
+            yield DatasetVersionAnnounced.model_validate({"dataset": entry} if isinstance(entry, str) else entry)
         if event.get("state") == "succeeded":
-            yield JobEnded(id=event.get("id"), output=event.get("output"))
+            yield ExternalJobEnded(id=event.get("id"), output=event.get("output"))
         elif event.get("state") == "failed":
-            yield JobEnded(id=event.get("id"), error=str(event.get("error") or "the external job failed"))
+            yield ExternalJobEnded(id=event.get("id"), error=str(event.get("error") or "the external job failed"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,5 +206,5 @@ class FormatConverter:
     task: Callable[[str], Mapping[str, Json]]
 
 
-ADAPTERS = PluginGroup("warrener.external_adapters", "adapter", ExternalAdapter)
+ADAPTERS = PluginGroup("warrener.external_adapters", "adapter", ExternalJobAdapter)
 CONVERTERS = PluginGroup("warrener.converters", "converter", FormatConverter)

@@ -19,12 +19,12 @@ from typing import TypeVar
 from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.validation import format_error_detail, format_location
-from warrener.external.base import ADAPTERS, CONVERTERS, ExternalAdapter, FormatConverter
+from warrener.core.validation_messages import format_error_detail, format_location
+from warrener.external.base import ADAPTERS, CONVERTERS, ExternalJobAdapter, FormatConverter
 from warrener.plugins import PluginError
 
 
-def find_adapter(system: str) -> type[ExternalAdapter] | None:
+def find_adapter(system: str) -> type[ExternalJobAdapter] | None:
     """Return the adapter whose name is the longest prefix of `system`, such as `http` for `http-archive`, or None.
 
     Raises:
@@ -35,7 +35,7 @@ def find_adapter(system: str) -> type[ExternalAdapter] | None:
         return ADAPTERS.load(max(prefixes, key=len)) if prefixes else None
 
 
-def get_adapter(system: str) -> type[ExternalAdapter]:
+def get_adapter(system: str) -> type[ExternalJobAdapter]:
     """Return the adapter for an external system. Raise `TaskFailedError` if none is installed."""
     if (found := find_adapter(system)) is None:
         advice = f"install its package and restart, or begin the name with one of {', '.join(ADAPTERS.list_names())}"

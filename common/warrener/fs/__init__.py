@@ -1,13 +1,13 @@
 """Safe operations on files and directories that several services share and that jobs may modify.
 
-site.py            the directory layout of a site
-safe_io.py         reading and writing files whose path may lead to a FIFO, a symlink or a device
-confined.py        reading workflow files that refer to each other, without leaving one directory
-job_files.py       finding, hashing and copying the input and output files of jobs
-work_directory.py  the private directory of an attempt, and committing its outputs to the run directory
-removal.py         measuring and removing directory trees whose content is controlled by jobs
-cache.py           eviction for content-addressed file caches
-code_package.py    archives of user code, built from a directory or a git repository
-secrets.py         reading secrets from files
-threads.py         running blocking file operations in threads, safely under cancellation
+site_layout.py      the directory layout of a site
+safe_io.py          reading and writing files whose path may lead to a FIFO, a symlink or a device
+confined_reader.py  reading workflow files that refer to each other, without leaving one directory
+job_files.py        finding, hashing and copying the input and output files of jobs
+work_directory.py   the private directory of an attempt, and committing its outputs to the run directory
+tree_removal.py     measuring and removing directory trees whose content is controlled by jobs
+cache_eviction.py   eviction for content-addressed file caches
+code_package.py     archives of user code, built from a directory or a git repository
+secrets.py          reading secrets from files
+threads.py          running blocking file operations in threads, safely under cancellation
 """

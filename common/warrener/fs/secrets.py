@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from warrener.core.credentials import SECRET_NAME_PATTERN, SECRET_NAME_RULE, SECRET_PREFIX
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE, SECRET_PREFIX
 from warrener.fs.safe_io import open_regular_file
 
 _MAX_BYTES = 64 * 1024

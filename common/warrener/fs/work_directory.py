@@ -42,9 +42,9 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import collect_files, compute_fingerprint, expand_glob, has_overlap, open_parent, set_mode
-from warrener.fs.removal import empty_trash, generate_trash_name, move_to_trash
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
-from warrener.fs.site import REPLACED_DIR_NAME
+from warrener.fs.site_layout import REPLACED_DIR_NAME
+from warrener.fs.tree_removal import empty_trash, generate_trash_name, move_to_trash
 
 _LOST_PREFIX = "lost-"
 _DIRECTORY_PATTERN = re.compile(rf"(?:{_LOST_PREFIX})?([0-9a-z]{{16}}-\d+)-(\d+)")

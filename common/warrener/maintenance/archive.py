@@ -32,14 +32,14 @@ from cachetools import FIFOCache
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, describe_error
 from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId, is_project_name, is_run_id, is_valid_name
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import find_non_json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import find_non_json
 from warrener.db.rows.retention import ArchiveRow
 from warrener.fs.safe_io import MAX_INPUT_BYTES, get_filesystem_time_s, read_lines_limited
 from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import parse_wait_state
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.spec.placement import validate_stored_policy
 
 _GZIP_HEADER = b"\x1f\x8b\x08"

@@ -10,16 +10,16 @@ from warrener.core.ids import RunId
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
-from warrener.messages.control import RunCompletion
+from warrener.messages.control import RunCompletionStatus
 
 
-def load_run_statuses(tx: Transaction, runs: Collection[RunId], now: datetime) -> list[RunCompletion]:
+def load_run_statuses(tx: Transaction, runs: Collection[RunId], now: datetime) -> list[RunCompletionStatus]:
     """Return the completion status of each of these runs. Runs that are not in the database are omitted."""
     return [_build_run_status(row, now) for row in tx.runs.load(runs).values()]
 
 
-def _build_run_status(row: RunRow, now: datetime) -> RunCompletion:
+def _build_run_status(row: RunRow, now: datetime) -> RunCompletionStatus:
     if row.state not in FINAL_RUN_STATES or row.finished_at is None:
-        return RunCompletion(run=row.id)
+        return RunCompletionStatus(run=row.id)
     over_s = min(max(0.0, (now - row.finished_at).total_seconds()), MAX_DURATION_S)
-    return RunCompletion(run=row.id, finished_ago_s=over_s, retriable=row.state != RunState.SUCCEEDED)
+    return RunCompletionStatus(run=row.id, finished_ago_s=over_s, retriable=row.state != RunState.SUCCEEDED)

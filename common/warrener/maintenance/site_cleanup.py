@@ -17,18 +17,18 @@ from typing import Final
 
 from warrener.core.ids import RunId, is_project_name
 from warrener.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
-from warrener.fs.cache import is_in_use
-from warrener.fs.removal import DiskUsage, FileCallback, empty_trash, measure_disk_usage, move_to_trash
-from warrener.fs.retention import (
+from warrener.fs.cache_eviction import is_in_use
+from warrener.fs.cleanup_policy import (
     CleanupCandidate,
     CleanupResult,
-    Removal,
     RetentionPolicy,
     RunStatusLike,
     RunStatusLookup,
+    SelectedRemoval,
 )
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_for_append
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
+from warrener.fs.tree_removal import DiskUsage, FileCallback, empty_trash, measure_disk_usage, move_to_trash
 from warrener.targets.attempt_dir import is_running
 
 _RUN_PATTERN: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})")
@@ -127,7 +127,7 @@ class CleanupStoppedError(Exception):
     """Raised by the `on_file` callback to abort a cleanup. The next cleanup finishes the work."""
 
 
-class SiteCleaner:
+class LocalSiteCleaner:
     """The `Cleaner` for a site on this host. The methods block on disk I/O, and call `on_file` before each file."""
 
     def __init__(
@@ -171,7 +171,7 @@ class SiteCleaner:
             self._scan_input(name) for name in list_cached_inputs(self._site)
         ]
 
-    def remove(self, removals: Sequence[Removal]) -> CleanupResult:
+    def remove(self, removals: Sequence[SelectedRemoval]) -> CleanupResult:
         """Remove these items unless they are needed again, and finish any removals that earlier cleanups left."""
         result = CleanupResult()
         self._empty_trash(result)

@@ -31,7 +31,7 @@ class MemberStatus(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class GossipMember:
     """A member of the gossip pool."""
 
     name: str
@@ -44,14 +44,14 @@ class Member:
 class MembershipChange:
     """A batch of members that have changed. If `is_snapshot` is true, the batch is the complete member list."""
 
-    members: Sequence[Member]
+    members: Sequence[GossipMember]
     is_snapshot: bool
 
 
-class Membership(AsyncCloseable, Protocol):
+class ClusterMembership(AsyncCloseable, Protocol):
     """The gossip pool as seen through the local agent."""
 
-    async def list_members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[GossipMember]:
         """Return all members that the agent currently knows.
 
         Raises:

@@ -23,7 +23,7 @@ from warrener.core.errors import (
     InvalidSettingsError,
     MembershipUnavailableError,
 )
-from warrener.membership.base import Membership
+from warrener.membership.base import ClusterMembership
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.base import MessageBody
@@ -47,7 +47,7 @@ class InstallationAddresses(MessageBody):
     seeds: list[str] = Field(default=[], max_length=100)
 
 
-async def discover_installation(membership: Membership, verifier: DispatchVerifier) -> InstallationAddresses:
+async def discover_installation(membership: ClusterMembership, verifier: DispatchVerifier) -> InstallationAddresses:
     """Query the pool until a reply has a valid signature, and return its addresses.
 
     The wait is logged once, and so is each member whose reply cannot be verified.

@@ -6,7 +6,7 @@ from pathlib import Path
 from urllib.parse import SplitResult, unquote, urlsplit
 
 from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
-from warrener.membership.base import Membership
+from warrener.membership.base import ClusterMembership
 
 _AGENT_SCHEME = "agent://"
 _URL_FORMAT_HINT = (
@@ -16,7 +16,7 @@ _URL_FORMAT_HINT = (
 )
 
 
-def open_membership(url: str) -> Membership:
+def open_membership(url: str) -> ClusterMembership:
     """Create the membership implementation for the URL, without connecting to the agent.
 
     Raises:

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import MembershipUnavailableError
-from warrener.membership.base import Member, MembershipChange
+from warrener.membership.base import GossipMember, MembershipChange
 
 _SNAPSHOT_INTERVAL_S = 10.0
 
@@ -19,7 +19,7 @@ class StaticMembership(AsyncCloseable):
     def __init__(self) -> None:
         self._closed = asyncio.Event()
 
-    async def list_members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[GossipMember]:
         if self._closed.is_set():
             raise MembershipUnavailableError("the membership client was closed")
         return ()

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 
 WORKER_TAG_PREFIX = "w:"
 SITE_TAG = "site"
@@ -33,7 +33,7 @@ _MAX_LOAD = 1e6
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerTag:
+class WorkerGossipTag:
     """The worker information stored in a tag. `site`, `load` and `digest` are `None` if unknown."""
 
     kind: TaskKind
@@ -51,7 +51,7 @@ def get_worker_tag_key(worker: str) -> str:
     return f"{WORKER_TAG_PREFIX}{worker}"
 
 
-def format_worker_tag(tag: WorkerTag, *, short: bool = False) -> str:
+def format_worker_tag(tag: WorkerGossipTag, *, short: bool = False) -> str:
     """Format the value of a worker tag. The short form omits the site, load and digest."""
     codes = _CODES[tag.kind] + _CODES[tag.state]
     template = f"{codes} {{}} {tag.instance_id} {tag.free}/{tag.slots} {{}} {{}}"
@@ -67,7 +67,7 @@ def get_site_from_tags(tags: Mapping[str, str]) -> str:
     return tags.get(SITE_TAG) or next((tag.site for tag in workers if tag is not None and tag.site), "")
 
 
-def parse_worker_tag(text: str) -> WorkerTag | None:
+def parse_worker_tag(text: str) -> WorkerGossipTag | None:
     """Parse the value of a worker tag. Return `None` if it is malformed."""
     parts = text.split(" ")
     if len(parts) != _FIELD_COUNT or len(parts[0]) != 2:  # noqa: PLR2004 - one character each for kind and state
@@ -83,7 +83,7 @@ def parse_worker_tag(text: str) -> WorkerTag | None:
         return None
     if parsed_load is not None and not 0 <= parsed_load <= _MAX_LOAD:  # This also rejects NaN.
         return None
-    return WorkerTag(
+    return WorkerGossipTag(
         kind, state, instance_id, int(free), int(count),
         site=None if site == UNKNOWN else site, load=parsed_load, digest=None if digest == UNKNOWN else digest,
     )  # fmt: skip

@@ -10,16 +10,16 @@ Most messages are batches that carry many submissions, dispatches, claims, repli
 Messages are authenticated. Submissions carry an HMAC of the body, and dispatches carry an Ed25519 signature of the
 body. Reports and heartbeats carry the claim token of each attempt that they mention.
 
-    base.py         base classes, field types, encoding and decoding
-    signing.py      keys, signatures and claim tokens
-    submissions.py  submissions from clients, and the schedulers' replies
-    dispatches.py   dispatches and replies from schedulers to workers
-    reports.py      claims, reports and logs from workers
-    heartbeats.py   worker heartbeats
-    usage.py        resource usage and progress of attempts
-    sensors.py      sensor checks and their results
-    control.py      advisory messages between services, and run completion requests
-    events.py       state change events and alerts
+    base.py                base classes, field types, encoding and decoding
+    signing.py             keys, signatures and claim tokens
+    submissions.py         submissions from clients, and the schedulers' replies
+    dispatches.py          dispatches and replies from schedulers to workers
+    reports.py             claims, reports and logs from workers
+    heartbeats.py          worker heartbeats
+    usage_and_progress.py  resource usage and progress of attempts
+    sensors.py             sensor checks and their results
+    control.py             advisory messages between services, and run completion requests
+    events.py              state change events and alerts
 
 `warrener.broker.topology` defines the exchanges, queues and routing keys.
 """

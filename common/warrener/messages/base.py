@@ -11,7 +11,7 @@ from warrener.broker.base import MAX_BODY_BYTES
 from warrener.core.errors import InvalidMessageError
 from warrener.core.field_types import MAX_INT32, Count, SanitizeForStorage, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, is_project_name
-from warrener.core.validation import format_error_detail
+from warrener.core.validation_messages import format_error_detail
 
 RunIdText = Annotated[RunId, StringConstraints(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]
 WorkerNameText = Annotated[WorkerName, StringConstraints(pattern=r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$")]
@@ -73,7 +73,7 @@ class MessageBody(MessageModel):
         cls.KIND = cls.model_fields["kind"].default
 
 
-class AttemptModel(MessageModel):
+class AttemptMessagePart(MessageModel):
     """The base class of message parts that refer to one attempt."""
 
     run: RunIdText

@@ -22,7 +22,7 @@ _MAX_TAG_BYTES = 512
 """Serf's limit on the total size of a member's tags."""
 
 
-class WakeupMessage(MessageBody):
+class SchedulerWakeupMessage(MessageBody):
     """Notifies the schedulers that lead these shards that the database has new work, such as a run or a run command.
 
     The message is only a hint, because schedulers also poll the database.
@@ -40,7 +40,7 @@ ResourceVector = Annotated[list[_Amount], Field(min_length=4, max_length=4)]
 """A list of four amounts: slots, millicores, memory in MiB, and GPUs."""
 
 
-class ReservationHint(MessageModel):
+class WorkerReservationHint(MessageModel):
     """Tells other schedulers that a worker's resources are being kept free for one waiting task.
 
     The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.
@@ -113,7 +113,7 @@ class SchedulerDemand(MessageBody):
     """The total slots of the workers from which this scheduler receives heartbeats, by task queue."""
     resources: dict[WorkerNameText, ResourceVector] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The resources, other than slots, that this scheduler's jobs use on each worker."""
-    reserved: dict[WorkerNameText, ReservationHint] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
+    reserved: dict[WorkerNameText, WorkerReservationHint] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
 
 
 class AutoscalerStatus(MessageBody):
@@ -154,7 +154,7 @@ def _validate_tag_size(tags: dict[str, str]) -> dict[str, str]:
     return tags
 
 
-class MemberInfo(MessageModel):
+class GossipMemberInfo(MessageModel):
     """The status of one gossip member."""
 
     name: ShortString
@@ -168,11 +168,11 @@ class MembershipUpdate(MessageBody):
 
     MAX_BYTES = 512 * 1024
     kind: Literal["members/1"] = "members/1"
-    members: list[MemberInfo] = Field(max_length=MAX_NAMED_ITEMS)
+    members: list[GossipMemberInfo] = Field(max_length=MAX_NAMED_ITEMS)
     is_snapshot: bool = False
 
 
-class RunCompletion(MessageModel):
+class RunCompletionStatus(MessageModel):
     """The completion status of one run."""
 
     run: RunIdText
@@ -199,4 +199,4 @@ class RunCompletionResponse(MessageBody):
     kind: Literal["run-completions/1"] = "run-completions/1"
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
     """The token from the request, which prevents an old response from being replayed."""
-    completions: list[RunCompletion] = Field(default_factory=list, max_length=1_000)
+    completions: list[RunCompletionStatus] = Field(default_factory=list, max_length=1_000)

@@ -10,11 +10,11 @@ from pydantic import Field
 from warrener.core.field_types import MAX_INT32, Count, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
     MAX_REPLY_ITEMS,
-    AttemptModel,
+    AttemptMessagePart,
     InstanceIdText,
     MessageBody,
     MessageModel,
@@ -22,7 +22,7 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.scheduling.progress import MAX_PROGRESS_LINE_LENGTH
+from warrener.scheduling.attempt_progress import MAX_PROGRESS_LINE_LENGTH
 
 DIRECT_DISPATCH_TTL = timedelta(hours=1)
 """How long after it was issued a direct dispatch may start without a claim."""
@@ -40,7 +40,7 @@ class RunSite(MessageModel):
     """How long the site may be unreachable before the attempt counts as lost. `None` means to wait indefinitely."""
 
 
-class CodePackageAddress(MessageModel):
+class CodePackageDownloadLink(MessageModel):
     """The parameters of the signed URL from which a worker downloads a job's code package.
 
     Any gateway serves `GET /api/v1/code-packages/DIGEST/chunks/N?until_s=…&signature=…`.
@@ -51,7 +51,7 @@ class CodePackageAddress(MessageModel):
     signature: Token
 
 
-class Dispatch(AttemptModel):
+class Dispatch(AttemptMessagePart):
     """An instruction to a worker to run one attempt of a task.
 
     `body` is the rendered task spec for the task's kind (see `warrener.workflow.planning.definition`).
@@ -75,7 +75,7 @@ class Dispatch(AttemptModel):
     isolated: bool = False
     """Whether the call must run in a separate process, because workers died or hung while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)
-    """The last progress that the previous attempt reported, as a line that `warrener.scheduling.progress` parses."""
+    """The previous attempt's last progress, as a line that `warrener.scheduling.attempt_progress` parses."""
     first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
     iteration: int = Field(default=1, ge=1, le=MAX_INT32)
@@ -85,7 +85,7 @@ class Dispatch(AttemptModel):
 
     Each tuple holds the first and last task number of a range, and the last stale attempt of those tasks.
     """
-    code_address: CodePackageAddress | None = None
+    code_address: CodePackageDownloadLink | None = None
     """The download address for a job with `code`, if the database contains that code package."""
     run_site: RunSite | None = None
     """The run's site, which the worker copies here from the grant. Schedulers never set this field."""
@@ -113,7 +113,7 @@ class DispatchBatch(MessageBody):
     """
 
 
-class ClaimGrant(AttemptModel):
+class ClaimGrant(AttemptMessagePart):
     """A scheduler's permission for a worker to run an attempt, in reply to the worker's request (claim).
 
     `seq` is the sequence number of the claim message. The lease starts at the time when that message was sent.
@@ -128,7 +128,7 @@ class ClaimGrant(AttemptModel):
     """
 
 
-class ClaimRejection(AttemptModel):
+class ClaimRejection(AttemptMessagePart):
     """A scheduler's refusal of a worker's request (claim) to run an attempt.
 
     The worker discards the dispatch or, if `requeue` is true, returns it to the queue for another worker.
@@ -139,7 +139,7 @@ class ClaimRejection(AttemptModel):
     requeue: bool = False
 
 
-class ReportReceipt(AttemptModel):
+class ReportReceipt(AttemptMessagePart):
     """A scheduler's confirmation that it has stored an attempt's result, so that the worker can delete its copy.
 
     `applied` is false if the report was late or did not come from the attempt's worker.
@@ -148,7 +148,7 @@ class ReportReceipt(AttemptModel):
     applied: bool
 
 
-class StopCommand(AttemptModel):
+class StopAttemptCommand(AttemptMessagePart):
     """An instruction to stop an attempt, because it was cancelled or no longer belongs to this worker."""
 
     reason: Literal["cancelled", "revoked"]
@@ -158,17 +158,17 @@ class LeaseExtension(MessageModel):
     """The reply to a heartbeat. The leases of these attempts restart at the time when heartbeat `seq` was sent."""
 
     seq: SequenceNumber
-    attempts: list[AttemptModel] = Field(max_length=MAX_HELD_ATTEMPTS)
+    attempts: list[AttemptMessagePart] = Field(max_length=MAX_HELD_ATTEMPTS)
 
 
-class SlotLimit(MessageModel):
+class WorkerSlotLimit(MessageModel):
     """The number of slots that a worker may use from now on, or `None` for all. Running attempts continue."""
 
     slots: int | None = Field(default=None, ge=0, le=100_000)
     reason: MessageText = ""
 
 
-class SchedulerReply(MessageBody):
+class SchedulerReplyToWorker(MessageBody):
     """A shard leader's replies to one worker.
 
     `instance_id` is the ID of the worker instance to which the message is addressed. Other instances of that worker
@@ -181,9 +181,9 @@ class SchedulerReply(MessageBody):
     grants: list[ClaimGrant] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     rejections: list[ClaimRejection] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     receipts: list[ReportReceipt] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
-    stops: list[StopCommand] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    stops: list[StopAttemptCommand] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     extensions: list[LeaseExtension] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
-    limit: SlotLimit | None = None
+    limit: WorkerSlotLimit | None = None
     """A new slot limit, sent when the worker is drained or its host is restricted after failures."""
     last_heartbeat_seq: SequenceNumber | None = None
     """The sequence number of the last heartbeat that the sender received from the worker. An outsider cannot know it.

@@ -11,7 +11,7 @@ from pydantic import Field
 from warrener.core.field_types import Count, ExitCode, MessageText, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.messages.base import MAX_REPLY_ITEMS, MessageBody, MessageModel, NameText, RunIdText
-from warrener.messages.usage import ProgressSnapshot, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.alerts import Alert, Severity
 
 _SUGGESTED_COMMAND_PATTERN = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
@@ -51,7 +51,7 @@ class StateChangeEvent(MessageModel):
     """The attempt's progress. An event is sent each time the attempt reports progress."""
 
 
-class EventBatch(MessageBody):
+class StateChangeEventBatch(MessageBody):
     """A batch of run events or task events, published with the routing key `runs` or `tasks`.
 
     Events may be duplicated or arrive out of order, and the event with the latest `at` is the current one. A final

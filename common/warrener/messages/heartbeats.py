@@ -11,11 +11,11 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints
 
 from warrener.core.field_types import Count, CpuLoad, SanitizeForStorage, SequenceNumber, ShortString
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
     MAX_REPLY_ITEMS,
-    AttemptModel,
+    AttemptMessagePart,
     InstanceIdText,
     MessageBody,
     MessageModel,
@@ -23,7 +23,7 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.messages.usage import ProgressReport
+from warrener.messages.usage_and_progress import ProgressReport
 from warrener.scheduling.placement.resources import UNLIMITED_RESOURCES, ResourceVector
 
 Dedication = Annotated[str, StringConstraints(pattern=r"^(class|owner|project)=[a-z0-9-]{1,64}$")]
@@ -49,7 +49,7 @@ class HeartbeatRequest(MessageBody):
     describe: list[WorkerNameText] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
 
 
-class HeldAttempt(AttemptModel):
+class HeartbeatAttempt(AttemptMessagePart):
     """A heartbeat's entry for an attempt that the worker is running, or whose result is not yet acknowledged.
 
     `token` proves that a scheduler granted the attempt to this worker.
@@ -61,7 +61,7 @@ class HeldAttempt(AttemptModel):
     progress: ProgressReport | None = None
 
 
-class EndedInstance(AttemptModel):
+class EndedWorkerInstance(AttemptMessagePart):
     """A notice that one process (instance) of a worker has exited.
 
     As proof, it carries the secret token that the process received when a scheduler granted it an attempt.
@@ -108,7 +108,7 @@ def get_worker_resources(attributes: HostAttributes | None, *, is_remote: bool) 
     return ResourceVector(0, attributes.cores * 1000, attributes.memory_mib, attributes.gpus)
 
 
-class LostQueue(MessageModel):
+class DeletedQueueNotice(MessageModel):
     """A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting in it."""
 
     task_queue: ShortString
@@ -141,10 +141,10 @@ class Heartbeat(MessageBody):
     """The slot limit that the worker currently applies."""
     state: Literal["up", "draining", "leaving"] = "up"
     """The worker's state. `leaving` marks the last heartbeat of a worker that shuts down cleanly."""
-    attempts: list[HeldAttempt] = Field(default_factory=list, max_length=MAX_HELD_ATTEMPTS)
+    attempts: list[HeartbeatAttempt] = Field(default_factory=list, max_length=MAX_HELD_ATTEMPTS)
     unlisted: int = Field(default=0, ge=0, le=1_000_000)
     """The number of further attempts that the worker holds, which are listed in other heartbeats."""
-    ended_instances: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
+    ended_instances: list[EndedWorkerInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
     """Earlier instances of this worker that have exited. Their attempts have stopped, except those in `attempts`."""
     digest: str = Field(default="", max_length=32)
     """The digest of the host attributes.
@@ -163,7 +163,7 @@ class Heartbeat(MessageBody):
     """Whether this instance requests a token with which later instances can prove that it has exited."""
     standby_hosts: list[ShortString] = Field(default_factory=list, max_length=MAX_STANDBY_HOSTS)
     """The hosts of the standby workers that share this worker's name."""
-    lost_queues: list[LostQueue] = Field(default_factory=list, max_length=100)
+    lost_queues: list[DeletedQueueNotice] = Field(default_factory=list, max_length=100)
     """The task queues that were missing from the broker when this worker tried to consume from them."""
     dedicated: list[Dedication] = Field(default_factory=list, max_length=MAX_DEDICATIONS)
     """The classes, owners or projects to which the worker is restricted. Such a worker consumes only its own queue."""

@@ -14,7 +14,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber
 from warrener.core.json_utils import Json
 from warrener.messages.base import (
-    AttemptModel,
+    AttemptMessagePart,
     InstanceIdText,
     MessageBody,
     MessageModel,
@@ -22,13 +22,13 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.messages.usage import ProgressReport, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
 
 MAX_REPORT_BATCH_SIZE = 500
 """The maximum number of claims or reports in one message."""
 
 
-class Claim(AttemptModel):
+class AttemptClaim(AttemptMessagePart):
     """A worker's request for a scheduler's permission to run an attempt that it has received.
 
     `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.
@@ -48,7 +48,7 @@ class ClaimBatch(MessageBody):
     instance_id: InstanceIdText
     site: NameText
     seq: SequenceNumber
-    claims: list[Claim] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
+    claims: list[AttemptClaim] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
 
 
 class AttemptOutcome(StrEnum):
@@ -59,7 +59,7 @@ class AttemptOutcome(StrEnum):
     CANCELLED = "cancelled"
 
 
-class AttemptReport(AttemptModel):
+class AttemptReport(AttemptMessagePart):
     """The result of one attempt.
 
     `token` is the claim token, or the token from the direct dispatch if the attempt was never claimed.
@@ -97,7 +97,7 @@ MAX_LOG_CHUNK_CHARS = 64 * 1024
 """The maximum number of characters in a log chunk."""
 
 
-class LogChunk(AttemptModel):
+class LogChunk(AttemptMessagePart):
     """A chunk of an attempt's log. Late and duplicate chunks are harmless.
 
     `offset` is the position in the chunk's own stream, in characters. `at` is the position in both streams combined, in
@@ -127,7 +127,7 @@ class FullLogChunk(MessageModel):
     text: str = Field(max_length=MAX_LOG_CHUNK_CHARS)
 
 
-class FullLogRequest(MessageBody, AttemptModel):
+class FullLogRequest(MessageBody, AttemptMessagePart):
     """A gateway's request to a worker for one page of an attempt's full log.
 
     The response is published to the topic `full-log.<token>`.

@@ -43,7 +43,7 @@ _TOKEN_CACHE_SIZE = 10_000
 """The number of cached tokens. An attempt's token is needed at dispatch, at every heartbeat, and at its end."""
 
 
-class SubmitKey:
+class SubmissionSigningKey:
     """The secret that signs submissions. It is shared by the schedulers and the clients that may submit."""
 
     def __init__(self, secret: bytes) -> None:
@@ -60,7 +60,7 @@ class SubmitKey:
             )
 
 
-class ClaimKey:
+class ClaimTokenKey:
     """The secret from which schedulers derive the tokens that prove that an attempt was granted to a worker.
 
     Only schedulers have it.
@@ -72,9 +72,9 @@ class ClaimKey:
         self.token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_claim_token)
         self.direct_token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_direct_token)
 
-    def for_restore(self, restore_number: int) -> ClaimKey:
+    def for_restore(self, restore_number: int) -> ClaimTokenKey:
         """Return the key to use after a database restore. It derives different tokens for each `restore_number`."""
-        return ClaimKey(self._secret, restore_number)
+        return ClaimTokenKey(self._secret, restore_number)
 
     def _derive_claim_token(self, ref: AttemptRef, worker: WorkerName, instance_id: InstanceId) -> str:
         return self._derive(f"{ref}\0{worker}\0{instance_id}")
@@ -133,10 +133,10 @@ class SchedulerKeys:
     Restoring a backup changes the claim key, and `previous_claim_keys` holds the earlier ones.
     """
 
-    submit: SubmitKey
-    claims: ClaimKey
+    submit: SubmissionSigningKey
+    claims: ClaimTokenKey
     signer: DispatchSigner
-    previous_claim_keys: tuple[ClaimKey, ...] = ()
+    previous_claim_keys: tuple[ClaimTokenKey, ...] = ()
 
     def for_restores(self, restore_numbers: Iterable[int]) -> SchedulerKeys:
         """Return the keys to use after backups were restored, given the installation's restore numbers in order."""
@@ -158,13 +158,13 @@ def create_keys(directory: Path) -> None:
 def read_keys(directory: Path) -> SchedulerKeys:
     """Read a scheduler's keys. A missing or invalid file raises `InvalidSettingsError` with advice on fixing it."""
     return SchedulerKeys(
-        read_submit_key(directory), ClaimKey(_read_secret(directory / "claims.key")), read_signer(directory)
+        read_submit_key(directory), ClaimTokenKey(_read_secret(directory / "claims.key")), read_signer(directory)
     )
 
 
-def read_submit_key(directory: Path) -> SubmitKey:
+def read_submit_key(directory: Path) -> SubmissionSigningKey:
     """Read the key that signs submissions. A missing or invalid file raises `InvalidSettingsError`."""
-    return SubmitKey(_read_secret(directory / "submit.key"))
+    return SubmissionSigningKey(_read_secret(directory / "submit.key"))
 
 
 def read_verifier(directory: Path) -> DispatchVerifier:

@@ -6,12 +6,12 @@ import structlog
 
 from warrener.core.backoff import Backoff
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import Installation, Store
+from warrener.db.base import InstallationInfo, Store
 
 log = structlog.get_logger(__name__)
 
 
-async def migrate_when_available(store: Store, *, shards: int) -> Installation:
+async def migrate_when_available(store: Store, *, shards: int) -> InstallationInfo:
     """Wait until the database is available, and migrate its schema to this version."""
     backoff, warned = Backoff(), False
     while True:

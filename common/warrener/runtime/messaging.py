@@ -16,7 +16,7 @@ from typing import TypeVar
 
 import structlog
 
-from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration
+from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration
 from warrener.broker.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, REPORTS_EXCHANGE, get_control_queue
 from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, UnroutableError
@@ -41,7 +41,7 @@ async def _noop() -> None:
 async def consume_forever(
     broker: Broker,
     queues: Sequence[QueueDeclaration],
-    handle_batch: Callable[[Sequence[Delivery]], Awaitable[None]],
+    handle_batch: Callable[[Sequence[BrokerDelivery]], Awaitable[None]],
     *,
     rng: Random,
     prefetch: int = 100,
@@ -79,7 +79,7 @@ async def consume_forever(
         await backoff.wait()
 
 
-def decode_deliveries(deliveries: Iterable[Delivery], *kinds: type[B]) -> Iterator[B]:
+def decode_deliveries(deliveries: Iterable[BrokerDelivery], *kinds: type[B]) -> Iterator[B]:
     """Decode deliveries of the given types. Invalid ones are logged and skipped, because anyone can send them."""
     for delivery in deliveries:
         try:
@@ -96,7 +96,7 @@ async def request_reply(
     requester: str,
     topic: str,
     request: RunCompletionRequest | FullLogRequest | SensorCheckRequest,
-    parse_reply: Callable[[Delivery], T | None],
+    parse_reply: Callable[[BrokerDelivery], T | None],
     *,
     timeout_s: float,
     signer: DispatchSigner | None = None,

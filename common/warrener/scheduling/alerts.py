@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from types import MappingProxyType
 
-from warrener.core import credentials
+from warrener.core import redaction
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import DEFAULT_PROJECT
 
@@ -247,7 +247,7 @@ def build_incident_key(kind: str, subject: str) -> str:
 # begins or is possessive (`++`, `*+`). Groups must not be possessive, because Python before 3.11.5 then loses part of
 # the match. A secret is recognised by the characters just before its value, so no pattern scans backwards.
 _SECRET_PATTERN = re.compile(
-    credentials.URL_PASSWORD_REGEX
+    redaction.URL_PASSWORD_REGEX
     + r"""
     | (?P<name>(?:password|passwd|secret|token|(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
       (?:(?<=")(?:\\.|[^"\\\n]){1,500} | (?<=')(?:\\.|[^'\\\n]){1,500} | [^\s"';&]{1,500})

@@ -17,7 +17,7 @@ from enum import IntFlag, StrEnum
 from warrener.core.task_states import TaskState
 
 
-class EdgeVerdict(IntFlag):
+class DependencyVerdict(IntFlag):
     """What the result of a finished upstream task means for a task that depends on it.
 
     The dependency is satisfied, void (the run took another branch), broken (by a failure), or neutral. A neutral one
@@ -47,7 +47,7 @@ class JoinMode(StrEnum):
     ALL_DONE = "all_done"
 
 
-S, V = TaskState, EdgeVerdict
+S, V = TaskState, DependencyVerdict
 
 ON_SUCCEEDED, ON_CASE = "succeeded", "case"
 """The default edge condition, and the prefix of conditions on switch cases, such as `case:many,none`."""
@@ -59,7 +59,7 @@ ON_STARTED, ON_FINISHED = "started", "finished"
 `ON_STARTED` runs a cleanup task if its upstream task has started. `ON_FINISHED` only waits for the upstream task.
 """
 
-EDGE_VERDICTS: Mapping[str, Mapping[TaskState, EdgeVerdict]] = {
+EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
     ON_SUCCEEDED: {
         S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
@@ -109,8 +109,8 @@ class JoinRule:
         otherwise: The decision if no edge has any of those verdicts.
     """
 
-    immediate: Mapping[EdgeVerdict, JoinDecision]
-    final: Mapping[EdgeVerdict, JoinDecision]
+    immediate: Mapping[DependencyVerdict, JoinDecision]
+    final: Mapping[DependencyVerdict, JoinDecision]
     otherwise: JoinDecision
 
 
@@ -124,7 +124,7 @@ JOIN_RULES: Mapping[JoinMode, JoinRule] = {
 
 def evaluate_edge(
     condition: str | None, state: TaskState, chosen_case: str | None = None, *, has_started: bool = True
-) -> EdgeVerdict:
+) -> DependencyVerdict:
     """Return whether a finished upstream task satisfies a dependency, makes it void (another branch), or breaks it.
 
     Args:
@@ -135,15 +135,15 @@ def evaluate_edge(
     """
     on, _, cases = (condition or ON_SUCCEEDED).partition(":")
     if on == ON_CASE and state is TaskState.SUCCEEDED and chosen_case not in cases.split(","):
-        return EdgeVerdict.VOID
+        return DependencyVerdict.VOID
     if on == ON_STARTED and not has_started:
-        return EdgeVerdict.VOID
+        return DependencyVerdict.VOID
     return EDGE_VERDICTS[on][state]
 
 
 def evaluate_join(
-    mode: JoinMode, seen: EdgeVerdict, verdict: EdgeVerdict, remaining: int
-) -> tuple[JoinDecision | None, EdgeVerdict]:
+    mode: JoinMode, seen: DependencyVerdict, verdict: DependencyVerdict, remaining: int
+) -> tuple[JoinDecision | None, DependencyVerdict]:
     """Decide whether a task runs, is skipped, fails or keeps waiting, after one more of its dependencies has finished.
 
     Args:

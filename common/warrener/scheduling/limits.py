@@ -14,7 +14,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
-from warrener.core.validation import suggest_name
+from warrener.core.validation_messages import suggest_name
 from warrener.scheduling.retries import format_duration, parse_duration
 
 LIMIT_NAME_PATTERN = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._:-]{0,62}[A-Za-z0-9])?")
@@ -51,7 +51,7 @@ def merge_limit_uses(uses: Iterable[LimitUse]) -> tuple[LimitUse, ...]:
     return tuple(found.values())
 
 
-class StartRate(NamedTuple):
+class StartRateLimit(NamedTuple):
     """A token bucket that allows `starts` task starts every `per_s` seconds, and holds up to `burst` tokens."""
 
     starts: int
@@ -66,7 +66,7 @@ class StartRate(NamedTuple):
         return min(self.burst, tokens + max(0.0, elapsed_s) * self.starts / self.per_s)
 
 
-def parse_rate(text: str, burst: int | None = None) -> StartRate:
+def parse_rate(text: str, burst: int | None = None) -> StartRateLimit:
     """Parse a rate such as `100/1m`. The default burst is the number of starts per second, rounded up.
 
     Raises:
@@ -82,7 +82,7 @@ def parse_rate(text: str, burst: int | None = None) -> StartRate:
     min_burst = math.ceil(starts / per_s * _TOKEN_DRAW_INTERVAL_S)
     if burst is not None and burst < min_burst:
         raise ValueError(f"a rate of {text} cannot be reached with a burst below {min_burst}")
-    return StartRate(starts, per_s, burst or math.ceil(starts / per_s))
+    return StartRateLimit(starts, per_s, burst or math.ceil(starts / per_s))
 
 
 class LimitAllocation(NamedTuple):

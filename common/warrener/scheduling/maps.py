@@ -23,7 +23,7 @@ class MapPolicy:
     fail_fast: bool = False
 
 
-class MapCounts(Protocol):
+class MapItemCounts(Protocol):
     """A map's total number of items (`size`), and how many of them were created, have ended and have failed."""
 
     size: int
@@ -32,7 +32,7 @@ class MapCounts(Protocol):
     failed: int
 
 
-def count_startable_items(counts: MapCounts, policy: MapPolicy, *, is_queue_short: bool) -> int:
+def count_startable_items(counts: MapItemCounts, policy: MapPolicy, *, is_queue_short: bool) -> int:
     """Return how many more items of a map may start now.
 
     `is_queue_short` means that the items' ready queue is running low, so workers might soon need more tasks.
@@ -46,12 +46,12 @@ def count_startable_items(counts: MapCounts, policy: MapPolicy, *, is_queue_shor
     return max(0, min(maximum - active, MAX_ITEMS_PER_TICK, counts.size - counts.created))
 
 
-def is_exhausted(counts: MapCounts, policy: MapPolicy) -> bool:
+def is_exhausted(counts: MapItemCounts, policy: MapPolicy) -> bool:
     """Return whether a map will start no more items, because all have started or it is failing fast."""
     return counts.created >= counts.size or (policy.fail_fast and not is_tolerated(counts, policy))
 
 
-def is_tolerated(counts: MapCounts, policy: MapPolicy) -> bool:
+def is_tolerated(counts: MapItemCounts, policy: MapPolicy) -> bool:
     """Return whether a map's failures so far are within its `tolerate` setting."""
     if isinstance(policy.tolerate, str):
         return counts.failed * 100 <= float(policy.tolerate.rstrip("%")) * counts.size

@@ -158,7 +158,7 @@ def get_share_weight(key: str, weights: Mapping[str, float]) -> float:
     return weights.get(key) or weights.get(DEFAULT_SHARE_KEY, 1.0)
 
 
-class Urgency(NamedTuple):
+class TaskUrgency(NamedTuple):
     """The three values that determine how urgent a task is. `path_s` is its critical path in seconds."""
 
     priority: int
@@ -166,12 +166,12 @@ class Urgency(NamedTuple):
     path_s: float
 
 
-def combine_urgencies(urgencies: Iterable[Urgency]) -> Urgency:
+def combine_urgencies(urgencies: Iterable[TaskUrgency]) -> TaskUrgency:
     """Return the highest priority, the earliest deadline and the longest critical path among the urgencies."""
     priorities, deadlines, paths_s = zip(*urgencies, strict=True)
-    return Urgency(max(priorities), min(deadlines), max(paths_s))
+    return TaskUrgency(max(priorities), min(deadlines), max(paths_s))
 
 
-def inherit_urgency(own: Urgency, inherited: Urgency) -> Urgency:
+def inherit_urgency(own: TaskUrgency, inherited: TaskUrgency) -> TaskUrgency:
     """Combine a task's own urgency with that of a task waiting for it, whose critical path is added to its own."""
     return combine_urgencies([own, inherited._replace(path_s=own.path_s + inherited.path_s)])

@@ -28,9 +28,9 @@ from pydantic import (
 
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shorthands import ParsedAs, ShortForm, ShortFormModel
 from warrener.core.sizes import SIZE_REGEX, parse_size
-from warrener.core.validation import format_name, suggest_name
+from warrener.core.validation_messages import format_name, suggest_name
+from warrener.core.yaml_shorthands import SchemaInputType, ShortForm, ShortFormModel
 
 if TYPE_CHECKING:
     from random import Random
@@ -195,7 +195,7 @@ _TimeoutGrowth = Annotated[
 ]
 
 
-class GrowthLimits(BaseModel):
+class RetryResourceCaps(BaseModel):
     """The maximum memory and timeout that retries may grow to."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -206,7 +206,7 @@ class GrowthLimits(BaseModel):
     """The maximum timeout."""
 
 
-class ResourceGrowth(BaseModel):
+class RetryResourceGrowth(BaseModel):
     """How the timeout and memory grow on retries: by a factor (`2x`) or in explicit steps (`[4GiB, 16GiB]`)."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -215,7 +215,9 @@ class ResourceGrowth(BaseModel):
     """How the memory grows after an out-of-memory failure."""
     timeout: _TimeoutGrowth | None = None
     """How the timeout grows after a timeout."""
-    max: Annotated[GrowthLimits, ParsedAs(GrowthLimits | Duration | _MemoryBytes)] = GrowthLimits()
+    max: Annotated[RetryResourceCaps, SchemaInputType(RetryResourceCaps | Duration | _MemoryBytes)] = (
+        RetryResourceCaps()
+    )
     """The upper bounds. If only one resource grows, this may be a plain value instead of a mapping."""
 
     @model_validator(mode="before")
@@ -227,7 +229,7 @@ class ResourceGrowth(BaseModel):
         maximum = value.get("max")
         if not growing:
             raise ValueError("specifies no resource to increase; write timeout: 2x, or memory: 2x")
-        if maximum is None or isinstance(maximum, (dict, GrowthLimits)):
+        if maximum is None or isinstance(maximum, (dict, RetryResourceCaps)):
             return value
         if len(growing) > 1:
             raise ValueError("max: both memory and timeout grow, so write max: {memory: 256GiB, timeout: 4h}")
@@ -342,7 +344,7 @@ class RetryPolicy(ShortFormModel):
     """The failure causes to retry. The default is `exit`, `error`, `timeout`, `stage` and `env`."""
     not_on: tuple[CauseName, ...] = Field(default=(), max_length=_MAX_CAUSES)
     """The failure causes never to retry, even if `on` includes them."""
-    grow: ResourceGrowth | None = None
+    grow: RetryResourceGrowth | None = None
     """Increases the timeout or the memory for the next attempt."""
     change: ParamOverrides = Field(default={}, max_length=_MAX_CAUSES)
     """Parameter values for later attempts, by failure cause, as in `{timeout: {solver: fast}}`."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector

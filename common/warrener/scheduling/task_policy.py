@@ -22,7 +22,7 @@ StartTimeoutBase = Literal["ready", "run", "logical"]
 OnSiteLost = Literal["wait", "fail"]
 
 
-class Preference(BaseModel):
+class PlacementPreference(BaseModel):
     """A placement preference."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
@@ -36,7 +36,7 @@ class Preference(BaseModel):
     """
 
 
-class Spread(BaseModel):
+class PlacementSpread(BaseModel):
     """Spreads the tasks of a run that have this field across locations, such as hosts."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -51,7 +51,7 @@ class Spread(BaseModel):
     """The penalty in seconds for each such task that is already at a location."""
 
 
-class Affinity(BaseModel):
+class PlacementAffinity(BaseModel):
     """Places a task where other tasks of its run ran."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
@@ -154,9 +154,9 @@ class TaskPolicy(BaseModel):
     queue_order: QueueOrder = "path"
     """How the task's class orders tasks that have the same priority and deadline."""
     requires: tuple[str, ...] = ()
-    prefer: tuple[Preference, ...] = ()
-    spread: Spread | None = None
-    together: Affinity | None = None
+    prefer: tuple[PlacementPreference, ...] = ()
+    spread: PlacementSpread | None = None
+    together: PlacementAffinity | None = None
     uses_events: bool = False
     """Whether the event processor handles the task, because it has `awaits`, `produces`, `defer` or `cache`."""
 
@@ -206,7 +206,7 @@ class TaskPolicy(BaseModel):
         return hash(self.text)
 
 
-class CorruptPolicy(TaskPolicy):
+class CorruptTaskPolicy(TaskPolicy):
     """The policy of a task whose `policy` column cannot be parsed.
 
     The task can still be read, shown, cancelled and failed, but it is never started. Other tasks may be waiting for it,
@@ -226,8 +226,8 @@ class CorruptPolicy(TaskPolicy):
 
 @lru_cache(maxsize=4096)
 def parse_policy(text: str) -> TaskPolicy:
-    """Parse the `policy` column of a task. If the text is invalid, return a `CorruptPolicy`."""
+    """Parse the `policy` column of a task. If the text is invalid, return a `CorruptTaskPolicy`."""
     try:
         return TaskPolicy.model_validate_json(text)
     except ValidationError as error:
-        return CorruptPolicy(stored_text=text, error=error.errors()[0]["msg"])
+        return CorruptTaskPolicy(stored_text=text, error=error.errors()[0]["msg"])

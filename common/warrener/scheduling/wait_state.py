@@ -28,7 +28,7 @@ CacheOutcome = Literal["hits", "waited", "executed"]
 
 
 @dataclass(frozen=True, slots=True)
-class AwaitRecord:
+class LastAwaitRecord:
     """A task's latest wait for its `awaits` conditions. If it waits for the same conditions again, this wait continues.
 
     Attributes:
@@ -62,7 +62,7 @@ class CacheHit:
 
 
 @dataclass(frozen=True)
-class WaitState:
+class TaskWaitState:
     """A task's progress through its `awaits` conditions, the result cache and `defer`, stored in `wait_state`.
 
     A *ticket* is the random ID of one wait.
@@ -88,7 +88,7 @@ class WaitState:
 
     ticket: str | None = None
     conditions_met: bool = False
-    last_await: AwaitRecord | None = None
+    last_await: LastAwaitRecord | None = None
     awaited: str | None = None
     inputs_digest: str | None = None
     cache_key: str | None = None
@@ -104,9 +104,9 @@ class WaitState:
     external_job_id: str | None = None
 
     @property
-    def history(self) -> WaitState:
+    def history(self) -> TaskWaitState:
         """A copy with only the last `awaits` wait and its values, which are kept when the task starts over."""
-        return WaitState(last_await=self.last_await, awaited=self.awaited)
+        return TaskWaitState(last_await=self.last_await, awaited=self.awaited)
 
     @property
     def template_values(self) -> dict[str, Json]:
@@ -122,11 +122,11 @@ class WaitState:
         return json.dumps(fields, separators=(",", ":"), default=datetime.isoformat) if fields else None
 
 
-_ADAPTER = TypeAdapter(WaitState)
-INITIAL_WAIT_STATE = WaitState()
+_ADAPTER = TypeAdapter(TaskWaitState)
+INITIAL_WAIT_STATE = TaskWaitState()
 
 
-def parse_wait_state(text: str) -> WaitState:
+def parse_wait_state(text: str) -> TaskWaitState:
     """Parse the `wait_state` column of a task.
 
     Raises:

@@ -29,7 +29,6 @@ import structlog
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import open_parent
-from warrener.fs.removal import empty_trash, move_to_trash
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
     open_directory,
@@ -39,7 +38,8 @@ from warrener.fs.safe_io import (
     sync_filesystem,
     write_atomically,
 )
-from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobStepResult, JobUsage
+from warrener.fs.tree_removal import empty_trash, move_to_trash
+from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobResourceUsage, JobStepResult
 from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.processes import (
     NO_PROCESS,
@@ -459,14 +459,14 @@ def _parse_parts(parts: object) -> tuple[JobStepResult, ...]:
     return tuple(found)
 
 
-def _parse_usage(end: dict[str, Any]) -> JobUsage | None:
+def _parse_usage(end: dict[str, Any]) -> JobResourceUsage | None:
     """Parse a job's resource usage. Returns `None` if it is missing or invalid."""
     cpu_s = end.get("cpu_s")
     memory, read, written = sizes = [end.get(name) for name in ("memory_bytes", "read_bytes", "written_bytes")]
     if not isinstance(cpu_s, int | float) or not 0 <= cpu_s < _MAX_DURATION_S:
         return None
     valid = all(type(size) is int and 0 <= size < _MAX_USAGE_BYTES for size in sizes)
-    return JobUsage(memory, cpu_s, read, written) if valid else None
+    return JobResourceUsage(memory, cpu_s, read, written) if valid else None
 
 
 def resolve_final_state(directory: Path, process: ProcessIdentity) -> JobFinished | JobLost:

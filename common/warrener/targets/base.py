@@ -82,7 +82,7 @@ class JobResources(NamedTuple):
 DEFAULT_RESOURCES = JobResources()
 
 
-class JobUsage(NamedTuple):
+class JobResourceUsage(NamedTuple):
     """The resources used by all processes of a job. `None` means that the target cannot measure the value."""
 
     memory_bytes: int | None = None
@@ -206,7 +206,7 @@ class JobFinished:
     """The results of all steps that ran, if the job has more than one step."""
     out_of_memory: bool = False
     """Whether the kernel's counters show that the OOM killer killed one of the job's processes."""
-    usage: JobUsage | None = None
+    usage: JobResourceUsage | None = None
 
 
 class JobLost(NamedTuple):
@@ -230,7 +230,7 @@ class JobStatusUnknown(NamedTuple):
 JobStatus = JobActive | JobFinished | JobLost | JobStatusUnknown
 
 
-class OutputChunk(NamedTuple):
+class JobOutputChunk(NamedTuple):
     """A chunk of a job's log. `missing_bytes` is the number of bytes of the stream that were dropped before it."""
 
     stream: Literal["stdout", "stderr"]
@@ -245,7 +245,7 @@ class JobOutputReader(Protocol):
     the target is unreachable, and can then be retried.
     """
 
-    def read(self, max_bytes: int) -> Sequence[OutputChunk]:
+    def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:
         """Return up to `max_bytes` of new output, or nothing if there is none or it cannot be read."""
         ...
 
@@ -340,7 +340,7 @@ class DiskFullError(OSError):
 
 
 @runtime_checkable
-class RemoteFileStore(Protocol):
+class TargetFileStore(Protocol):
     """File transfer for a target whose jobs cannot see the worker's file system.
 
     The target keeps a cache of files keyed by digest. An attempt's files stay in the cache until the attempt is cleaned

@@ -1,4 +1,4 @@
-"""Reads the log files that `warrener.targets.runner.OutputRecorder` writes, during a job and after it.
+"""Reads the log files that `warrener.targets.runner.JobOutputRecorder` writes, during a job and after it.
 
 The job may have modified or replaced the files. Unreadable parts are skipped, and a read never returns more bytes than
 requested.
@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 from warrener.fs.safe_io import open_directory, open_regular_file
 from warrener.targets.attempt_dir import PROGRESS_FILE, get_output_path
-from warrener.targets.base import OutputChunk
+from warrener.targets.base import JobOutputChunk
 
 _STREAMS: Final[tuple[Literal["stdout", "stderr"], ...]] = ("stdout", "stderr")
 _FILE = re.compile(r"log\.(\d{1,9})")
@@ -49,8 +49,8 @@ class LocalOutputReader:
         self._file_number, is_open, self._offset, self._stream, self._chunk_remaining, *self._stream_offsets = position
         self._open = bool(is_open)
 
-    def read(self, max_bytes: int) -> Sequence[OutputChunk]:
-        chunks: list[OutputChunk] = []
+    def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:
+        chunks: list[JobOutputChunk] = []
         with contextlib.suppress(OSError), open_directory(self._directory) as directory:
             # List the files before reading, so that all but the last one are known to be complete.
             later = deque(self._list_later_files(directory))
@@ -98,7 +98,7 @@ class LocalOutputReader:
         """Return the numbers of the files that follow the current one."""
         return [number for number in _list_file_numbers(directory) if number > self._file_number]
 
-    def _open_file(self, directory: int, number: int) -> list[OutputChunk]:
+    def _open_file(self, directory: int, number: int) -> list[JobOutputChunk]:
         """Switch to a file, and return empty chunks that report how many bytes were dropped before it."""
         self._file_number, self._open = number, False
         try:
@@ -111,9 +111,9 @@ class LocalOutputReader:
         self._open, self._offset, self._chunk_remaining = True, first.end(), 0
         before, self._stream_offsets = self._stream_offsets, [int(count) for count in first.groups()]
         lost = [max(0, now - previous) for now, previous in zip(self._stream_offsets, before, strict=True)]
-        return [OutputChunk(stream, b"", missing) for stream, missing in zip(_STREAMS, lost, strict=True) if missing]
+        return [JobOutputChunk(stream, b"", missing) for stream, missing in zip(_STREAMS, lost, strict=True) if missing]
 
-    def _read_current_file(self, directory: int, max_bytes: int) -> list[OutputChunk]:
+    def _read_current_file(self, directory: int, max_bytes: int) -> list[JobOutputChunk]:
         """Read the next chunks from the current file."""
         if not self._open:
             return []
@@ -124,7 +124,7 @@ class LocalOutputReader:
         except OSError:
             self._open = False
             return []
-        chunks: list[OutputChunk] = []
+        chunks: list[JobOutputChunk] = []
         at = 0
         while at < len(data) and max_bytes > 0:
             if not self._chunk_remaining:
@@ -141,7 +141,7 @@ class LocalOutputReader:
             self._chunk_remaining -= len(text)
             self._stream_offsets[self._stream] += len(text)
             if text:
-                chunks.append(OutputChunk(_STREAMS[self._stream], text))
+                chunks.append(JobOutputChunk(_STREAMS[self._stream], text))
         self._offset += at
         return chunks
 

@@ -19,18 +19,18 @@ from pydantic import BaseModel, ConfigDict
 
 from warrener.config.settings import Settings
 from warrener.core.closeable import AsyncCloseable
+from warrener.core.doctor_findings import DoctorFinding, ok
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.findings import Finding, ok
 from warrener.core.ids import AttemptRef, WorkerName
+from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.job_files import WaitReporter
-from warrener.fs.retention import Cleaner, CoroutineRunner, RunStatusLookup
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.plugins import PluginGroup
 from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups
-from warrener.targets.host import CommandResult, evaluate_host, get_base_env, inspect_host, run_command
+from warrener.targets.host_checks import HostCommandResult, evaluate_host, get_base_env, inspect_host, run_command
 from warrener.targets.local import LocalTarget
 
 LOCAL_TYPE: Final = "local"
@@ -78,7 +78,7 @@ class CrossSiteStager(AsyncCloseable, Protocol):
         """Clean up the files that earlier worker processes left for cross-site jobs, except for `active` attempts."""
         ...
 
-    async def check(self) -> Sequence[Finding]:
+    async def check(self) -> Sequence[DoctorFinding]:
         """Check the access to each of the other sites."""
         ...
 
@@ -107,7 +107,7 @@ class TargetProvider(ABC, AsyncCloseable):
     """Whether jobs may set `options` and request several nodes or tasks. `warrener admin targets check` uses this."""
 
     is_remote: ClassVar[bool] = False
-    """Whether jobs cannot see the worker's files. If so, set `site`, and implement `RemoteFileStore` in the target."""
+    """Whether jobs cannot see the worker's files. If so, set `site`, and implement `TargetFileStore` in the target."""
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         self.settings = settings
@@ -132,7 +132,7 @@ class TargetProvider(ABC, AsyncCloseable):
     async def close(self) -> None:
         """Close the connections of the provider and of its target. The jobs must keep running."""
 
-    async def check(self) -> Sequence[Finding]:
+    async def check(self) -> Sequence[DoctorFinding]:
         """Return the findings of quick checks for `warrener admin doctor`. The default has none.
 
         Raises:
@@ -140,7 +140,7 @@ class TargetProvider(ABC, AsyncCloseable):
         """
         return []
 
-    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[Finding]:
+    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
         """Check whether the target would accept the jobs that the targets file allows, without running any.
 
         `warrener admin targets check` calls this after `check`, unless that has found a fault.
@@ -152,7 +152,7 @@ class TargetProvider(ABC, AsyncCloseable):
         del job, options
         return []
 
-    async def run_command(self, argv: Sequence[str]) -> CommandResult | None:
+    async def run_command(self, argv: Sequence[str]) -> HostCommandResult | None:
         """Run a short command on the job host, to check a target's `init` lines and applications.
 
         Returns:
@@ -199,14 +199,14 @@ def get_target_type(settings: Settings) -> str:
     return urlsplit(settings.target_url).scheme or settings.batch_system or LOCAL_TYPE
 
 
-def format_command_error(result: CommandResult) -> str:
+def format_command_error(result: HostCommandResult) -> str:
     """Describe in one line why the command of a check failed."""
     if result.code is None:
         return f"no response within {CHECK_TIMEOUT_S:g} s"
     return to_single_line(result.stderr or result.stdout, _MAX_MESSAGE_CHARS) or f"exit code {result.code}"
 
 
-class LocalProvider(TargetProvider):
+class LocalTargetProvider(TargetProvider):
     """Runs jobs on the worker's host."""
 
     async def create_target(self) -> Target:
@@ -216,12 +216,12 @@ class LocalProvider(TargetProvider):
             raise InvalidSettingsError(f"WARRENER_CGROUP is {self.settings.cgroup!r}: {error}") from error
         return LocalTarget(self.site.attempts_dir, cgroups)
 
-    async def check(self) -> Sequence[Finding]:
+    async def check(self) -> Sequence[DoctorFinding]:
         facts = await asyncio.to_thread(inspect_host, self.site.root)
         return [
             ok(HOST_SUBJECT, f"this host; jobs run as {facts.user}, under Python {facts.python}"),
             *evaluate_host(facts, self.site.root, time.time()),
         ]
 
-    async def run_command(self, argv: Sequence[str]) -> CommandResult:
+    async def run_command(self, argv: Sequence[str]) -> HostCommandResult:
         return await run_command(argv, get_base_env(), CHECK_TIMEOUT_S)

@@ -16,7 +16,7 @@ symlinks, without blocking, and only if they are regular files.
     stop        the reason for a stop request; SIGTERM makes the runner check this file
     unstarted   an empty file that the runner removes; it is the only proof that the command never started
     runner      the PID, start time and boot ID of the attempt's only runner; it is created atomically
-    log.N       the start and the end of the command's output (see `OutputRecorder`)
+    log.N       the start and the end of the command's output (see `JobOutputRecorder`)
     exit.json   the exit report; once it exists, none of the command's processes is left
 
 Secrets arrive on standard input as `NAME=value` records, and are never written to disk.
@@ -35,7 +35,7 @@ are killed.
 runner stays outside the cgroups so that it survives to report what happened to the command.
 
 **Leases.** A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
-worker is still responsible for it (see `OrphanDetector`).
+worker is still responsible for it (see `OrphanedJobDetector`).
 
 The main loop is a single poll on the output pipes and the signal wakeup descriptor. Its timeout is capped, because poll
 does not count the time during which the machine is suspended, whereas the lease does.
@@ -94,7 +94,7 @@ EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than i
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
 
 
-class OutputRecorder:
+class JobOutputRecorder:
     """Writes the command's stdout and stderr, interleaved as they are read, to `log.0`, `log.1` and so on.
 
     Each file starts with a line that gives the number of stdout and stderr bytes before the file. Chunks follow, each
@@ -168,7 +168,7 @@ class OutputRecorder:
         self._size += len(data)
 
 
-class UsageMonitor:
+class ResourceUsageMonitor:
     """Measures the resource usage of the command and all of its processes.
 
     Only a cgroup gives their combined memory usage. It is sampled each time the run time has grown by a tenth, so a
@@ -224,7 +224,7 @@ class UsageMonitor:
         return sum(int(line[1]) for line in lines if len(line) == 2 and line[0] in keys)  # noqa: PLR2004
 
 
-class OrphanDetector:
+class OrphanedJobDetector:
     """Detects that no worker monitors a remote job any more, because the worker's heartbeat file stays unchanged."""
 
     def __init__(self, file: str, orphan_after_s: float) -> None:
@@ -270,12 +270,12 @@ class JobRunner:
         self._max_log_bytes = max(2, int(spec["max_log_bytes"][0]))
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
         self._grace_s = float(spec["grace_s"][0])
-        self._usage = UsageMonitor(spec.get("cgroup", []))
+        self._usage = ResourceUsageMonitor(spec.get("cgroup", []))
         # How often to check for a stop request, if the worker cannot send signals.
         self._stop_poll_interval_s = float(spec["stop_poll_interval_s"][0]) if "stop_poll_interval_s" in spec else None
         self._orphan_detector = None
         if "worker_heartbeat_file" in spec:
-            self._orphan_detector = OrphanDetector(
+            self._orphan_detector = OrphanedJobDetector(
                 os.fsdecode(spec["worker_heartbeat_file"][0]), float(spec["orphan_after_s"][0])
             )
         # The file that notifies the worker that the job has finished.
@@ -285,7 +285,7 @@ class JobRunner:
         self._wakeup = wakeup
         self._poll = select.poll()
         self._poll.register(wakeup, select.POLLIN)
-        self._recorder: OutputRecorder | None = None
+        self._recorder: JobOutputRecorder | None = None
         self._pipes: list[int] = []  # The read ends of stdout and stderr.
         self._exec_error_pipe = -1  # Receives the error if the command cannot be started.
         self._command = 0
@@ -361,7 +361,7 @@ class JobRunner:
         out, out_end = os.pipe()
         err, err_end = os.pipe()
         if self._recorder is None:
-            self._recorder = OutputRecorder(self._max_log_bytes)
+            self._recorder = JobOutputRecorder(self._max_log_bytes)
         self._pipes = [out, err]
         for pipe in self._pipes:
             os.set_blocking(pipe, False)

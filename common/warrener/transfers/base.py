@@ -6,7 +6,7 @@ Subclass the class that matches what the scheme can do:
 
 * `Transfer` reads single files.
 * `WritableTransfer` also writes single files.
-* `DirectoryTransfer` also reads and writes whole directories.
+* `DirectoryCapableTransfer` also reads and writes whole directories.
 
 All methods report failures by raising `TaskFailedError`, with a message that names the location and the reason. The
 cause is `REJECTED` if the location is invalid or not allowed, and `STAGE` otherwise. Any user who can submit a workflow
@@ -25,13 +25,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar, Final, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.validation import suggest_name
+from warrener.core.validation_messages import suggest_name
 from warrener.plugins import PluginError, PluginGroup
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
     from warrener.ssh.connections import SshConnectionPool, SshHost
-    from warrener.transfers.paths import ConfinedPath
+    from warrener.transfers.confined_paths import ConfinedPath
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 """The delays before resuming after consecutive interruptions with no progress between them."""
@@ -51,7 +51,7 @@ class TransferredFile:
 
 
 @dataclass(frozen=True, slots=True)
-class SourceFile:
+class TransferSourceFile:
     """An open source file and its metadata.
 
     Attributes:
@@ -86,12 +86,12 @@ class SourceFile:
         return self.mode & 0o755
 
 
-TransferObserver = Callable[[SourceFile], SourceFile]
+TransferObserver = Callable[[TransferSourceFile], TransferSourceFile]
 """Wraps a source file in order to observe the bytes that are read from it."""
 
 
 @dataclass(frozen=True, slots=True)
-class ManifestEntry:
+class DirectoryManifestEntry:
     """One file in the listing of a directory to transfer: its relative path, and the metadata that its host reports."""
 
     path: str
@@ -101,15 +101,15 @@ class ManifestEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class Manifest:
+class DirectoryManifest:
     """The files that a location matches, listed before any is transferred. Their paths are relative to `directory`."""
 
     directory: str
-    files: tuple[ManifestEntry, ...]
+    files: tuple[DirectoryManifestEntry, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class FileStatus:
+class SensorFileStatus:
     """The state of a file or directory that a sensor is waiting for.
 
     Attributes:
@@ -174,14 +174,14 @@ class Transfer(ABC):
         return self
 
     @abstractmethod
-    def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
+    def open(self, location: str) -> AbstractAsyncContextManager[TransferSourceFile]:
         """Return a context manager that opens a file for reading.
 
         Entering it must fail if the file is missing or access is denied, even if the content is never read. The caller
         verifies the size and the checksum of the content.
         """
 
-    async def stat(self, location: str) -> FileStatus | None:
+    async def stat(self, location: str) -> SensorFileStatus | None:
         """Return the status of a file or directory for a `file` sensor, or `None` if it does not exist yet.
 
         By default, the scheme does not support sensors.
@@ -203,7 +203,7 @@ class WritableTransfer(Transfer):
     """A transfer plug-in that can write single files as well as read them."""
 
     @abstractmethod
-    async def store(self, source: SourceFile, location: str) -> TransferredFile:
+    async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
         """Write a file, creating its parent directories and replacing any existing file.
 
         The file must appear atomically, and only after it is durable and `verify_transfer` has accepted its size and
@@ -219,7 +219,7 @@ class WritableTransfer(Transfer):
         return location.rstrip("/")
 
 
-class DirectoryTransfer(WritableTransfer):
+class DirectoryCapableTransfer(WritableTransfer):
     """A transfer plug-in that can read and write whole directories as well as single files.
 
     A directory is first written to a hidden staging directory, which is committed once all files have arrived. A method
@@ -227,10 +227,10 @@ class DirectoryTransfer(WritableTransfer):
     """
 
     @abstractmethod
-    async def build_manifest(self, location: str) -> Manifest:
+    async def build_manifest(self, location: str) -> DirectoryManifest:
         """List the files in a directory, or those that match the wildcards of a location.
 
-        `warrener.transfers.directories.list_matching_files` implements the wildcards and the limits.
+        `warrener.transfers.directory_listing.list_matching_files` implements the wildcards and the limits.
         """
 
     @abstractmethod
@@ -246,7 +246,7 @@ class DirectoryTransfer(WritableTransfer):
         """Return the free space for a directory, which need not exist yet, or `None` if the host does not report it."""
 
     @abstractmethod
-    async def store_staged(self, source: SourceFile, location: str) -> TransferredFile:
+    async def store_staged(self, source: TransferSourceFile, location: str) -> TransferredFile:
         """Write a file into a staging directory.
 
         Unlike `store`, this need not be atomic or durable. The file gets the source's modification time once it is

@@ -16,8 +16,8 @@ from typing import Final
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
 from warrener.fs.threads import acquire_in_thread, run_in_thread
-from warrener.transfers.base import SourceFile, TransferredFile
-from warrener.transfers.paths import ConfinedPath, open_parent_dir
+from warrener.transfers.base import TransferredFile, TransferSourceFile
+from warrener.transfers.confined_paths import ConfinedPath, open_parent_dir
 
 CHUNK_BYTES: Final = 4 * 1024 * 1024
 MIN_RESUMABLE_BYTES: Final = 4 * CHUNK_BYTES
@@ -38,7 +38,7 @@ class IncomingFile:
     resumes it. A `staged` file is inside a staging directory, so it is written directly under its final name.
     """
 
-    def __init__(self, source: SourceFile, destination: ConfinedPath, *, staged: bool) -> None:
+    def __init__(self, source: TransferSourceFile, destination: ConfinedPath, *, staged: bool) -> None:
         self.destination = destination
         size_bytes, stored_bytes = source.size_bytes, source.stored_bytes
         self._is_sparse = size_bytes is not None and stored_bytes is not None and stored_bytes < size_bytes
@@ -57,7 +57,7 @@ class IncomingFile:
             raise
         self._max_bytes = self._get_free_bytes() // 2 if size_bytes is None else None
 
-    def _open_partial(self, source: SourceFile) -> tuple[str, int]:
+    def _open_partial(self, source: TransferSourceFile) -> tuple[str, int]:
         """Open the partial file that an earlier transfer left behind, or create a new one."""
         if self._is_staged:
             return self.destination.name, os.open(self.destination.name, _WRITE_FLAGS, source.mode, dir_fd=self._dir_fd)
@@ -70,7 +70,7 @@ class IncomingFile:
         name = f".{secrets.token_hex(8)}.part"
         return name, os.open(name, _WRITE_FLAGS | os.O_EXCL, source.mode, dir_fd=self._dir_fd)
 
-    def _open_resumable(self, source: SourceFile) -> tuple[str, int]:
+    def _open_resumable(self, source: TransferSourceFile) -> tuple[str, int]:
         identity = os.fsencode(f"{source.sha256} {self.destination.name}")
         name = f".{hashlib.sha256(identity).hexdigest()[:16]}.part"
         file = os.open(name, _WRITE_FLAGS, source.mode, dir_fd=self._dir_fd)
@@ -137,7 +137,7 @@ class IncomingFile:
     def sha256(self) -> str:
         return self._digest.hexdigest()
 
-    def verify(self, source: SourceFile) -> None:
+    def verify(self, source: TransferSourceFile) -> None:
         """Raise `TaskFailedError` and discard the file if its size or checksum differs from the source's."""
         try:
             verify_transfer(source, self.destination, self.size_bytes, self.sha256)
@@ -171,7 +171,9 @@ class IncomingFile:
         return disk_stats.f_bavail * disk_stats.f_frsize
 
 
-async def receive_file(source: SourceFile, destination: ConfinedPath, *, staged: bool = False) -> TransferredFile:
+async def receive_file(
+    source: TransferSourceFile, destination: ConfinedPath, *, staged: bool = False
+) -> TransferredFile:
     """Write a source to its destination, so that it arrives complete and verified or not at all.
 
     Set `staged` if the destination is inside a staging directory.
@@ -203,12 +205,12 @@ async def receive_file(source: SourceFile, destination: ConfinedPath, *, staged:
         raise build_transfer_error(error, source.name, destination, source.size_bytes, written_bytes) from error
 
 
-async def _copy_chunks(source: SourceFile, incoming: IncomingFile, start: int) -> None:
+async def _copy_chunks(source: TransferSourceFile, incoming: IncomingFile, start: int) -> None:
     async for chunk in source.read(start):
         await run_in_thread(incoming.write, chunk)
 
 
-def verify_transfer(source: SourceFile, to: object, size_bytes: int, sha256: str) -> None:
+def verify_transfer(source: TransferSourceFile, to: object, size_bytes: int, sha256: str) -> None:
     """Raise `TaskFailedError` if a size or checksum differs from the one that the source announced."""
     if source.size_bytes is not None and size_bytes != source.size_bytes:
         raise TaskFailedError(

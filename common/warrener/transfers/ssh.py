@@ -13,10 +13,10 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.posix import normalize_path
+from warrener.core.shell_and_paths import normalize_path
 from warrener.plugins import PluginGroup
 from warrener.ssh.connections import DEFAULT_SSH_PORT, SshConnectionPool, SshHost
-from warrener.transfers.paths import READ_ONLY_PREFIX
+from warrener.transfers.confined_paths import READ_ONLY_PREFIX
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class SshLocation:
 
 
 @dataclass(frozen=True, slots=True)
-class SshRoot:
+class AllowedSshDirectory:
     """A directory on an SSH host that staging may use."""
 
     host: str
@@ -45,7 +45,7 @@ class SshRoot:
     is_writable: bool
 
     @classmethod
-    def parse(cls, text: str) -> SshRoot:
+    def parse(cls, text: str) -> AllowedSshDirectory:
         """Parse `host/directory`, or `ro:host/directory` for a read-only root."""
         host, _, directory = text.removeprefix(READ_ONLY_PREFIX).partition("/")
         return cls(host.lower(), posixpath.normpath(f"/{directory}"), not text.startswith(READ_ONLY_PREFIX))
@@ -54,7 +54,9 @@ class SshRoot:
         return location.host_name == self.host and is_within(location.path, self.directory)
 
 
-def resolve_location(roots: Sequence[SshRoot], url: str, *, writing: bool) -> tuple[SshLocation, SshRoot]:
+def resolve_location(
+    roots: Sequence[AllowedSshDirectory], url: str, *, writing: bool
+) -> tuple[SshLocation, AllowedSshDirectory]:
     """Parse a URL, and return its location and the root that contains it.
 
     Raises:
@@ -105,7 +107,7 @@ def _parse_location(url: str) -> SshLocation:
     return SshLocation(host, port, posixpath.normpath(path))
 
 
-class DirectCopier(ABC):
+class SshHostToHostCopier(ABC):
     """Copies a file from one SSH host to another without passing it through the worker.
 
     If `WARRENER_STAGE_DIRECT` is set, the SFTP transfer uses the implementation named `ssh` for large files.
@@ -131,4 +133,6 @@ class DirectCopier(ABC):
         """
 
 
-DIRECT_COPIERS: Final = PluginGroup[DirectCopier]("warrener.direct_copiers", "direct copier", DirectCopier)
+DIRECT_COPIERS: Final = PluginGroup[SshHostToHostCopier](
+    "warrener.direct_copiers", "direct copier", SshHostToHostCopier
+)

@@ -14,12 +14,12 @@ from typing import Any, Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import remove_stale_outputs
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
-from warrener.worker.executor import Assignment, LightweightExecutor, TaskExecutor
+from warrener.worker.executor import AssignedAttempt, CallbackBasedExecutor, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report
 
 LINGERING_THREAD_NOTE = (
@@ -36,7 +36,7 @@ class AttemptRunner:
     def __init__(self, executor: TaskExecutor, is_stopping: Callable[[], bool] = lambda: True) -> None:
         """Create the runner. `is_stopping` returns whether a cancellation may be due to the worker shutting down."""
         self._executor = executor
-        self._lightweight_executor = executor if isinstance(executor, LightweightExecutor) else None
+        self._lightweight_executor = executor if isinstance(executor, CallbackBasedExecutor) else None
         self._is_stopping = is_stopping
 
     async def execute(self, attempt: ActiveAttempt) -> None:
@@ -237,7 +237,7 @@ def discard_log(stream: Literal["stdout", "stderr"], text: str, missing: int = 0
     """Discard output that is written before an attempt starts or after it ends."""
 
 
-def _remove_stale_outputs(assignment: Assignment) -> None:
+def _remove_stale_outputs(assignment: AssignedAttempt) -> None:
     dispatch, site = assignment.dispatch, assignment.site
     remove_stale_outputs(
         site.work_dir, dispatch.run, site.get_run_dir(dispatch.run, dispatch.project), dispatch.stale_outputs

@@ -24,15 +24,15 @@ from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import format_error_detail
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import format_error_detail
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.messages.usage import ResourceUsage
+from warrener.messages.usage_and_progress import ResourceUsage
 from warrener.plugins import PluginGroup
-from warrener.scheduling.progress import ProgressPoint
+from warrener.scheduling.attempt_progress import AttemptProgressSample
 
 S = TypeVar("S", bound=BaseModel)
 
@@ -46,7 +46,7 @@ class LogWriter(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Assignment:
+class AssignedAttempt:
     """An attempt that has been assigned to this worker, as its executor sees it. Only the worker modifies it.
 
     Attributes:
@@ -78,7 +78,7 @@ class Assignment:
     """A user-facing note about how the attempt was run. It is reported only if the attempt fails."""
     usage: ResourceUsage | None = None
     """The resource usage, if the executor measured it."""
-    progress: ProgressPoint | None = None
+    progress: AttemptProgressSample | None = None
     """The latest progress that the work has reported. Its times are on the monotonic clock."""
     redact: Callable[[str], str] | None = field(default=None, repr=False)
     """Redacts the attempt's secrets from a text. The worker applies it to the report's message."""
@@ -134,10 +134,12 @@ class Cancellable(Protocol):
 
 
 @runtime_checkable
-class LightweightExecutor(Protocol):
+class CallbackBasedExecutor(Protocol):
     """An executor that can run many assignments concurrently without an asyncio task for each."""
 
-    def start(self, assignment: Assignment, on_done: Callable[[Any, BaseException | None], None]) -> Cancellable | None:
+    def start(
+        self, assignment: AssignedAttempt, on_done: Callable[[Any, BaseException | None], None]
+    ) -> Cancellable | None:
         """Start an assignment.
 
         Args:
@@ -155,7 +157,7 @@ class TaskExecutor(Protocol):
 
     kind: TaskKind
 
-    async def execute(self, assignment: Assignment) -> Json:
+    async def execute(self, assignment: AssignedAttempt) -> Json:
         """Run an assignment and return the task's output.
 
         Raises:
@@ -175,11 +177,11 @@ class RecoverableExecutor(Protocol):
 
     enforces_lease: bool
 
-    async def extend_lease(self, assignment: Assignment) -> None:
+    async def extend_lease(self, assignment: AssignedAttempt) -> None:
         """Let the running work continue until the new expiry time in `assignment.lease_until_s`."""
         ...
 
-    async def recover(self) -> Sequence[Assignment]:
+    async def recover(self) -> Sequence[AssignedAttempt]:
         """Return the assignments that an earlier worker process left running or unreported.
 
         The worker replaces their `log`, and then passes each one to `execute`, which reattaches to the work.

@@ -31,10 +31,10 @@ from warrener.core.errors import FencedError
 from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import InstanceId
 from warrener.messages.base import MessageModel
-from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedInstance
+from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedWorkerInstance
 from warrener.targets.base import ActiveWorkerRecord, FailoverStore
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
-from warrener.worker.persistence.spool import DirectorySpool
+from warrener.worker.persistence.spool import DirectoryWorkerStorage
 
 _RELEASE_TIMEOUT_S = 3.0
 _MAX_LEASE_FACTOR = 10
@@ -73,7 +73,7 @@ class FailoverDetector:
         return self.unchanged_polls >= _POLLS_PER_LEASE
 
 
-class ActiveWorkerState(MessageModel):
+class FailoverLeaseRecord(MessageModel):
     """The record that the active worker keeps rewriting at the target, to show its standbys that it is alive.
 
     `token` is its fencing token, and `count` grows with every write.
@@ -88,11 +88,11 @@ class ActiveWorkerState(MessageModel):
     """The PID namespace to which the PID in `process` belongs."""
     released: bool = False
     """Whether the worker has shut down cleanly."""
-    instances: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
+    instances: list[EndedWorkerInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
     """The tokens of this worker instance, and of earlier ones whose end the schedulers may not know about."""
 
     @classmethod
-    def parse(cls, text: str) -> ActiveWorkerState:
+    def parse(cls, text: str) -> FailoverLeaseRecord:
         """Parse the record from JSON. A corrupt one gets the fencing token -1, which matches no worker."""
         try:
             return cls.model_validate_json(text)
@@ -112,7 +112,7 @@ class FailoverCoordinator:
 
     def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
         self._store, self._clock, self._name = store, clock, name
-        self._record = ActiveWorkerState(
+        self._record = FailoverLeaseRecord(
             host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=_get_pid_namespace()
         )
         self._renewed_at_s = float("-inf")
@@ -127,12 +127,12 @@ class FailoverCoordinator:
         """Return the hosts of the standby workers."""
         return self._standby_hosts
 
-    def create_spool(self, directory: Path) -> DirectorySpool:
+    def create_spool(self, directory: Path) -> DirectoryWorkerStorage:
         """Return the worker's local storage, extended to also save the identity proofs of its processes at the target.
 
         A standby on another host needs these proofs to tell the schedulers that this process has ended.
         """
-        return _FailoverSpool(directory, self)
+        return _FailoverReportSpool(directory, self)
 
     @asynccontextmanager
     async def hold_active_role(self, on_lost: Callable[[], None] = lambda: None) -> AsyncIterator[None]:
@@ -157,7 +157,7 @@ class FailoverCoordinator:
         while True:
             try:
                 active_record = await self._store.read_active_record(self._record.host)
-                record = ActiveWorkerState.parse(active_record.payload)
+                record = FailoverLeaseRecord.parse(active_record.payload)
                 lease_s = min(record.lease_s, _MAX_LEASE_FACTOR * self._record.lease_s)
                 is_gone = not active_record.token or (record.token == active_record.token and record.has_exited)
                 silence = silence.observe((active_record.token, active_record.payload))
@@ -224,11 +224,11 @@ class FailoverCoordinator:
             async with asyncio.timeout(_RELEASE_TIMEOUT_S):
                 await self._renew()
 
-    def list_instances(self) -> Sequence[EndedInstance]:
+    def list_instances(self) -> Sequence[EndedWorkerInstance]:
         """Return the identity proofs of this worker's earlier processes, as stored in the record at the target."""
         return self._record.instances
 
-    async def save_instance(self, instance: EndedInstance) -> None:
+    async def save_instance(self, instance: EndedWorkerInstance) -> None:
         """Store a worker process's identity proof at the target, so that its successor can prove that it has ended."""
         others = [saved for saved in self._record.instances if saved.instance_id != instance.instance_id]
         self._record = self._record.model_copy(update={"instances": [*others, instance][-MAX_ENDED_INSTANCES:]})
@@ -243,19 +243,19 @@ class FailoverCoordinator:
         self._record = self._record.model_copy(update={"instances": others})
 
 
-class _FailoverSpool(DirectorySpool):
+class _FailoverReportSpool(DirectoryWorkerStorage):
     def __init__(self, directory: Path, failover: FailoverCoordinator) -> None:
         super().__init__(directory)
         self._failover = failover
 
-    async def list_instances(self) -> Sequence[EndedInstance]:
+    async def list_instances(self) -> Sequence[EndedWorkerInstance]:
         found = {
             instance.instance_id: instance
             for instance in (*self._failover.list_instances(), *await super().list_instances())
         }
         return list(found.values())
 
-    async def save_instance(self, instance: EndedInstance) -> None:
+    async def save_instance(self, instance: EndedWorkerInstance) -> None:
         await super().save_instance(instance)
         with suppress(FencedError):  # The renewal loop notices the takeover soon.
             await self._failover.save_instance(instance)

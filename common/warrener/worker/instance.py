@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import structlog
 
-from warrener.broker.base import MAX_BODY_BYTES, Broker, Delivery, Message
+from warrener.broker.base import MAX_BODY_BYTES, Broker, BrokerDelivery, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
@@ -26,10 +26,10 @@ from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.signing import DispatchVerifier
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.failover import FailoverCoordinator
-from warrener.worker.host.load import HostSample, LoadThresholds
+from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.spool import WorkerStorage
-from warrener.worker.slots import ResourcePool
+from warrener.worker.slots import JobResourcePool
 
 _MAX_REASON_CHARS = 1000
 
@@ -72,7 +72,7 @@ class WorkerPublisher:
         """Publish a control message, which is not durable and may have no receiver."""
         return await self.send(CONTROL_EXCHANGE, topic, body, durable=False, mandatory=False)
 
-    async def send_to_dead_letter(self, delivery: Delivery, reason: str) -> None:
+    async def send_to_dead_letter(self, delivery: BrokerDelivery, reason: str) -> None:
         """Publish a copy of an unusable message to the dead-letter queue, retrying until the broker accepts it."""
         headers: Mapping[str, str] = {
             **delivery.headers,
@@ -168,10 +168,10 @@ class WorkerDependencies:
     spool: WorkerStorage | None = None
     attributes: HostAttributes = field(default_factory=HostAttributes)
     load: Callable[[], float] = lambda: 0.0
-    sample_host: Callable[[], HostSample | None] = lambda: None
+    sample_host: Callable[[], HostLoadSample | None] = lambda: None
     failover: FailoverCoordinator | None = None
     """Holds the active role, if the worker can be replaced by a standby."""
-    resource_pool: ResourcePool | None = None
+    resource_pool: JobResourcePool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +191,7 @@ class WorkerConfig:
     thresholds: Callable[[], LoadThresholds] | None = None
 
 
-class WorkerInstance:
+class WorkerInstanceContext:
     """The objects that all components of a running worker share: identity, broker, clock, publisher and task group."""
 
     def __init__(self, identity: WorkerIdentity, dependencies: WorkerDependencies) -> None:

@@ -8,17 +8,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from warrener.broker.base import Delivery, Subscription
+from warrener.broker.base import BrokerDelivery, QueueSubscription
 from warrener.core import task_queues
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.messages.heartbeats import HeldAttempt
+from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import LogChunk
-from warrener.messages.usage import ProgressReport
-from warrener.scheduling.progress import ProgressPoint
-from warrener.worker.executor import Assignment, Cancellable
+from warrener.messages.usage_and_progress import ProgressReport
+from warrener.scheduling.attempt_progress import AttemptProgressSample
+from warrener.worker.executor import AssignedAttempt, Cancellable
 from warrener.worker.results import AttemptResult
 
 
@@ -29,8 +29,8 @@ class DispatchDelivery:
     The message is acknowledged when all of them are done, or is requeued as a whole.
     """
 
-    delivery: Delivery
-    subscription: Subscription
+    delivery: BrokerDelivery
+    subscription: QueueSubscription
     report_shard: int
     """The shard to which the reports are sent. It belongs to the scheduler that sent the batch."""
     direct: bool
@@ -63,7 +63,7 @@ async def requeue_deliveries(batches: Iterable[DispatchDelivery]) -> None:
         await subscription.requeue(deliveries)
 
 
-def _group_by_subscription(batches: list[DispatchDelivery]) -> Iterator[tuple[Subscription, list[Delivery]]]:
+def _group_by_subscription(batches: list[DispatchDelivery]) -> Iterator[tuple[QueueSubscription, list[BrokerDelivery]]]:
     while batches:
         subscription = batches[0].subscription
         yield subscription, [batch.delivery for batch in batches if batch.subscription is subscription]
@@ -82,7 +82,7 @@ class PendingDispatch(NamedTuple):
 class ActiveAttempt:
     """An attempt on this worker, from its start until its report is safely stored or the attempt is dropped."""
 
-    assignment: Assignment
+    assignment: AssignedAttempt
     ref: AttemptRef
     started_s: float
     """When the work started, on the event loop's clock."""
@@ -149,7 +149,7 @@ class WorkerIdentity:
         ]
 
 
-def to_progress_report(progress: ProgressPoint | None) -> ProgressReport | None:
+def to_progress_report(progress: AttemptProgressSample | None) -> ProgressReport | None:
     """Convert an attempt's progress to its message form, with a current estimate of the remaining time."""
     if progress is None:
         return None
@@ -163,9 +163,9 @@ def to_progress_report(progress: ProgressPoint | None) -> ProgressReport | None:
     )
 
 
-def to_held_attempt(ref: AttemptRef, token: str, instance_id: InstanceId, identity: WorkerIdentity) -> HeldAttempt:
+def to_held_attempt(ref: AttemptRef, token: str, instance_id: InstanceId, identity: WorkerIdentity) -> HeartbeatAttempt:
     """Describe an attempt for a heartbeat. `instance_id` is the worker instance to which it was granted."""
-    return HeldAttempt(
+    return HeartbeatAttempt(
         run=ref.run,
         n=ref.n,
         attempt=ref.attempt,

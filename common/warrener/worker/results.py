@@ -16,9 +16,9 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.field_types import MAX_INT32, sanitize_for_storage
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
-from warrener.core.kinds import MAX_OUTPUT_BYTES
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.messages.reports import AttemptOutcome, AttemptReport
-from warrener.messages.usage import ProgressReport, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
 
 MAX_MESSAGE_CHARS = 16_000
 _MAX_TRACEBACK_BYTES = 4096

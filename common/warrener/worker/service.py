@@ -9,28 +9,28 @@ from contextlib import suppress
 import structlog
 
 from warrener.broker import topology
-from warrener.broker.base import Delivery, QueueDeclaration
+from warrener.broker.base import BrokerDelivery, QueueDeclaration
 from warrener.core.concurrency import raise_if_cancelled
 from warrener.core.errors import InvalidMessageError, InvalidSettingsError
 from warrener.core.ids import NO_ATTEMPT
-from warrener.core.kinds import TaskKind
-from warrener.membership.tags import WorkerTag
+from warrener.core.task_kinds import TaskKind
+from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.base import decode
-from warrener.messages.dispatches import SchedulerReply
+from warrener.messages.dispatches import SchedulerReplyToWorker
 from warrener.runtime.messaging import consume_forever
-from warrener.worker.attempts import AttemptManager
-from warrener.worker.consumer import DispatchConsumer
-from warrener.worker.control import ControlMessageHandler
+from warrener.worker.attempt_manager import AttemptManager
+from warrener.worker.control_messages import ControlMessageHandler
+from warrener.worker.dispatch_consumer import DispatchConsumer
 from warrener.worker.executor import TaskExecutor
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener.worker.host.slot_limiter import SlotLimiter
-from warrener.worker.instance import WorkerConfig, WorkerDependencies, WorkerInstance
+from warrener.worker.instance import WorkerConfig, WorkerDependencies, WorkerInstanceContext
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.persistence.instances import InstanceHistory
-from warrener.worker.persistence.spool import DirectorySpool
-from warrener.worker.protocol.claims import ClaimClient
+from warrener.worker.persistence.restart_history import WorkerRestartHistory
+from warrener.worker.persistence.spool import DirectoryWorkerStorage
+from warrener.worker.protocol.claims import AttemptClaimSender
 from warrener.worker.protocol.heartbeats import HeartbeatSender
-from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import SpooledReportSender
 from warrener.worker.slots import SlotPool
@@ -51,15 +51,15 @@ class WorkerService:
         config: WorkerConfig | None = None,
     ) -> None:
         config = config or WorkerConfig()
-        instance = self._instance = WorkerInstance(identity, dependencies)
-        storage = dependencies.spool or DirectorySpool(identity.site.get_spool_dir(identity.name))
+        instance = self._instance = WorkerInstanceContext(identity, dependencies)
+        storage = dependencies.spool or DirectoryWorkerStorage(identity.site.get_spool_dir(identity.name))
         self.identity = identity
         self.ready = asyncio.Event()
         """Set once the worker is consuming dispatches."""
         self._broker, self._load, self._grace_s = dependencies.broker, dependencies.load, config.grace_s
         self.slots = SlotPool(identity.slots, config.max_slots, dependencies.resource_pool)
         self._log_sender = LogSender(instance)
-        self._history = InstanceHistory(identity, storage)
+        self._history = WorkerRestartHistory(identity, storage)
         self._slot_limiter = SlotLimiter(
             self.slots,
             storage,
@@ -69,8 +69,8 @@ class WorkerService:
             on_change=self.on_slots_changed,
         )
         self._spooled_reports = SpooledReportSender(instance, storage, executor, self._log_sender)
-        self._claims = ClaimClient(instance)
-        self._leases = LeaseTracker(instance, executor, self._history)
+        self._claims = AttemptClaimSender(instance)
+        self._leases = AttemptLeaseTracker(instance, executor, self._history)
         self.heartbeats = HeartbeatSender(
             instance,
             dependencies,
@@ -95,10 +95,10 @@ class WorkerService:
         )
         self._control = ControlMessageHandler(instance, executor, self.heartbeats, self._resend_all)
 
-    def get_tag(self) -> WorkerTag:
+    def get_tag(self) -> WorkerGossipTag:
         """Return the worker's current gossip tag."""
         identity, heartbeats = self.identity, self.heartbeats
-        return WorkerTag(
+        return WorkerGossipTag(
             identity.kind, heartbeats.state, identity.instance_id, max(0, self.slots.available), self.slots.count,
             site=identity.site.name, load=self._load(), digest=heartbeats.digest,
         )  # fmt: skip
@@ -236,21 +236,23 @@ class WorkerService:
         except TimeoutError:
             log.warning("timed out sending final reports, spooled reports will be sent at the next start")
 
-    async def _listen(self, queue: QueueDeclaration, handler: Callable[[Sequence[Delivery]], Awaitable[None]]) -> None:
+    async def _listen(
+        self, queue: QueueDeclaration, handler: Callable[[Sequence[BrokerDelivery]], Awaitable[None]]
+    ) -> None:
         await consume_forever(
             self._broker, [queue], handler, rng=self._instance.rng, on_unavailable=self._instance.publisher.log_outage
         )
 
-    async def _on_reply_deliveries(self, deliveries: Sequence[Delivery]) -> None:
+    async def _on_reply_deliveries(self, deliveries: Sequence[BrokerDelivery]) -> None:
         for delivery in deliveries:
             try:
-                reply = decode(delivery.kind, delivery.body, SchedulerReply)
+                reply = decode(delivery.kind, delivery.body, SchedulerReplyToWorker)
             except InvalidMessageError as error:
                 await self._instance.publisher.send_to_dead_letter(delivery, str(error))
             else:
                 await self._handle_reply(reply)
 
-    async def _handle_reply(self, reply: SchedulerReply) -> None:
+    async def _handle_reply(self, reply: SchedulerReplyToWorker) -> None:
         if reply.instance_id == self.identity.instance_id:
             self._claims.handle_reply(reply)
             for extension in reply.extensions:

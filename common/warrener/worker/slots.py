@@ -18,7 +18,7 @@ from warrener.scheduling.placement.resources import ResourceVector, get_required
 from warrener.worker.models import DispatchDelivery, PendingDispatch
 
 
-class ResourcePool:
+class JobResourcePool:
     """Tracks the free resources of a job worker. `gpus` holds the names of its GPU devices."""
 
     def __init__(self, total: ResourceVector, gpus: Sequence[str]) -> None:
@@ -57,11 +57,11 @@ class SlotPool:
 
     Args:
         count: The initial number of slots.
-        max_slots: The maximum number of slots that the pool can ever have (see `SlotGroup`).
+        max_slots: The maximum number of slots that the pool can ever have (see `SlotSharingWorkerGroup`).
         resource_pool: The resources that jobs need in addition to slots.
     """
 
-    def __init__(self, count: int, max_slots: int | None = None, resource_pool: ResourcePool | None = None) -> None:
+    def __init__(self, count: int, max_slots: int | None = None, resource_pool: JobResourcePool | None = None) -> None:
         self._resource_pool = resource_pool
         self.count = count
         self.target_count = count

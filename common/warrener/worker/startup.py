@@ -22,29 +22,29 @@ from warrener.core import task_queues
 from warrener.core.clock import SystemClock
 from warrener.core.errors import MembershipUnavailableError
 from warrener.core.ids import WorkerName, new_instance_id
-from warrener.core.kinds import TaskKind
-from warrener.fs.retention import CleanerFactory
-from warrener.fs.site import SiteLayout
-from warrener.membership.base import Membership
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.cleanup_policy import CleanerFactory
+from warrener.fs.site_layout import SiteLayout
+from warrener.membership.base import ClusterMembership
 from warrener.membership.factory import open_membership
 from warrener.messages.heartbeats import HostAttributes, get_worker_resources
 from warrener.messages.signing import read_verifier
+from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.service import schedule_forced_exit
-from warrener.runtime.watchdog import monitor_service
 from warrener.scheduling.placement.resources import MIB
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.failover import FailoverCoordinator
 from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
 from warrener.worker.host.drain_signal import handle_drain_signal
-from warrener.worker.host.load import LoadThresholds, sample_host
+from warrener.worker.host.load_throttle import LoadThresholds, sample_host
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
 from warrener.worker.host.site_inventory import watch_site
-from warrener.worker.host.tag_publisher import TagPublisher
+from warrener.worker.host.tag_publisher import GossipTagPublisher
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.persistence.instances import hold_instance_lock
+from warrener.worker.persistence.restart_history import hold_instance_lock
 from warrener.worker.service import WorkerService
-from warrener.worker.slots import ResourcePool
+from warrener.worker.slots import JobResourcePool
 
 FINAL_REPORT_RESERVE_S = 4.0
 """The part of the stop timeout that is reserved for sending reports, after the grace period for running work."""
@@ -63,7 +63,7 @@ def get_site(settings: SiteSettings) -> SiteLayout:
     return SiteLayout(settings.site, settings.site_dir)
 
 
-class SlotGroup(ABC):
+class SlotSharingWorkerGroup(ABC):
     """Workers of several kinds in one process that share a budget of slots."""
 
     @abstractmethod
@@ -81,7 +81,7 @@ async def run_worker(
     executor: TaskExecutor,
     *,
     apps: Sequence[str] = (),
-    slot_group: SlotGroup | None = None,
+    slot_group: SlotSharingWorkerGroup | None = None,
     failover: FailoverCoordinator | None = None,
     open_cleaner: CleanerFactory | None = None,
 ) -> None:
@@ -150,13 +150,13 @@ def _start_background_tasks(
     settings: Settings,
     service: WorkerService,
     dependencies: WorkerDependencies,
-    membership: Membership,
+    membership: ClusterMembership,
     open_cleaner: CleanerFactory | None,
 ) -> list[asyncio.Task[None]]:
     """Start a worker's background tasks, which publish its gossip tag and clean and scan its site."""
     identity = service.identity
     coroutines: list[Coroutine[Any, Any, None]] = [
-        TagPublisher(membership, identity.name, service.get_tag, service.heartbeats.set_member).run()
+        GossipTagPublisher(membership, identity.name, service.get_tag, service.heartbeats.set_member).run()
     ]
     if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
         site_cleaner = PeriodicSiteCleaner(
@@ -214,13 +214,13 @@ def _build_host_attributes(settings: WorkerSettings, kind: TaskKind, directory: 
 
 def _build_resource_pool(
     identity: WorkerIdentity, attributes: HostAttributes, settings: WorkerSettings
-) -> ResourcePool | None:
+) -> JobResourcePool | None:
     if identity.kind is not TaskKind.JOB or identity.detached_jobs:
         return None
-    return ResourcePool(get_worker_resources(attributes, is_remote=False), settings.gpus or list_gpu_devices())
+    return JobResourcePool(get_worker_resources(attributes, is_remote=False), settings.gpus or list_gpu_devices())
 
 
-async def _get_member_name(membership: Membership) -> str | None:
+async def _get_member_name(membership: ClusterMembership) -> str | None:
     try:
         return await membership.get_local_name()
     except MembershipUnavailableError as error:

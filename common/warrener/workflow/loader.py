@@ -34,8 +34,15 @@ import yaml
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.validation import MAX_DEPTH, JsonPath, Problem, format_path, format_problems, sort_problems
-from warrener.fs.confined import ConfinedDirectory, UnreadableFileError
+from warrener.core.validation_messages import (
+    MAX_DEPTH,
+    JsonPath,
+    ValidationProblem,
+    format_path,
+    format_problems,
+    sort_problems,
+)
+from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.spec.workflow import get_size_error
@@ -47,7 +54,7 @@ WorkflowLoader = Callable[[str], Json]
 
 
 def inline_files(
-    definition: dict[str, Json], directory: ConfinedDirectory, load: WorkflowLoader, problems: list[Problem]
+    definition: dict[str, Json], directory: ConfinedFileReader, load: WorkflowLoader, problems: list[ValidationProblem]
 ) -> dict[str, Json]:
     """Return the definition with the files it references embedded.
 
@@ -69,29 +76,31 @@ def inline_files(
 
 
 def _load_sub_workflow(
-    name: str, directory: ConfinedDirectory, load: WorkflowLoader, path: JsonPath, problems: list[Problem]
+    name: str, directory: ConfinedFileReader, load: WorkflowLoader, path: JsonPath, problems: list[ValidationProblem]
 ) -> Json:
     try:
         found = load(name)
     except UnreadableFileError as error:
-        problems.append(Problem(path, str(error)))
+        problems.append(ValidationProblem(path, str(error)))
         return {}
     if not isinstance(found, dict):
-        problems.append(Problem(path, f"{name}: a workflow must be a mapping with tasks:"))
+        problems.append(ValidationProblem(path, f"{name}: a workflow must be a mapping with tasks:"))
         return {}
     return inline_files(found, directory, lambda inner: _reject_nested_file(inner, path, problems), problems)
 
 
-def _reject_nested_file(name: str, path: JsonPath, problems: list[Problem]) -> Json:
+def _reject_nested_file(name: str, path: JsonPath, problems: list[ValidationProblem]) -> Json:
     problems.append(
-        Problem(
+        ValidationProblem(
             path, f"a sub-workflow file cannot reference another workflow file; list {name} in the top-level workflows:"
         )
     )
     return {}
 
 
-def _inline_item_files(tasks: Any, directory: ConfinedDirectory, problems: list[Problem]) -> Iterator[tuple[str, Json]]:
+def _inline_item_files(
+    tasks: Any, directory: ConfinedFileReader, problems: list[ValidationProblem]
+) -> Iterator[tuple[str, Json]]:
     """Yield each task whose `for_each` names a file, with the file's lines embedded as its list of items."""
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
         for_each = task.get("for_each") if isinstance(task, dict) else None
@@ -107,13 +116,13 @@ def _inline_item_files(tasks: Any, directory: ConfinedDirectory, problems: list[
 
 
 def _read_items(
-    directory: ConfinedDirectory, file: str, kind: str, path: JsonPath, problems: list[Problem]
+    directory: ConfinedFileReader, file: str, kind: str, path: JsonPath, problems: list[ValidationProblem]
 ) -> Iterator[Json]:
     """Yield the items in a file. Blank lines are skipped."""
     try:
         lines = directory.read(file).split("\n")
     except UnreadableFileError as error:
-        problems.append(Problem(path, str(error)))
+        problems.append(ValidationProblem(path, str(error)))
         return
     for number, line in enumerate(lines, start=1):
         if not line.strip():
@@ -121,7 +130,7 @@ def _read_items(
         try:
             yield line if kind == "lines" else json.loads(line)
         except (ValueError, RecursionError) as error:
-            problems.append(Problem(path, f"{file}, line {number} is not JSON: {error}"))
+            problems.append(ValidationProblem(path, f"{file}, line {number} is not JSON: {error}"))
             return
 
 
@@ -210,7 +219,7 @@ _STRING_TAGS = {"!", "tag:yaml.org,2002:str"}
 def load_workflow(
     path_or_text: Path | str,
     source: str | None = None,
-    check: Callable[[WorkflowDefinition], Iterable[Problem]] = lambda _: (),
+    check: Callable[[WorkflowDefinition], Iterable[ValidationProblem]] = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
 ) -> WorkflowDefinition:
     """Load and validate a workflow.
@@ -237,8 +246,8 @@ def load_workflow(
         raise InvalidWorkflowError([f"{name}:1: a workflow must be a mapping with workflow: and tasks:"])
     locate = build_locator(name, lines)
     if isinstance(path_or_text, Path):
-        problems: list[Problem] = []
-        directory = ConfinedDirectory(path_or_text.parent)
+        problems: list[ValidationProblem] = []
+        directory = ConfinedFileReader(path_or_text.parent)
         value = inline_files(value, directory, lambda other: parse_yaml(directory.read(other), other)[0], problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
@@ -322,7 +331,7 @@ class _UnsupportedYamlError(Exception):
 
 
 @dataclass(slots=True)
-class _OpenContainer:
+class _OpenYamlContainer:
     """A YAML mapping or list that is still being parsed. `key` is the mapping key whose value comes next."""
 
     value: dict[str, Json] | list[Json]
@@ -345,7 +354,7 @@ class _YamlTreeBuilder:
         self._may_be_label = may_be_label
         self.value: Json = None
         self.lines: dict[JsonPath, int] = {}
-        self._stack: list[_OpenContainer] = []
+        self._stack: list[_OpenYamlContainer] = []
         self._anchors: dict[str, tuple[Json, int, int]] = {}
         self._nodes = 0
         self._characters = 0
@@ -380,7 +389,7 @@ class _YamlTreeBuilder:
             self._anchors[event.anchor] = (value, 1, len(event.value))
         self._store_value(event, value)
 
-    def _handle_key(self, event: yaml.ScalarEvent, container: _OpenContainer) -> None:
+    def _handle_key(self, event: yaml.ScalarEvent, container: _OpenYamlContainer) -> None:
         key: str = event.value
         if event.anchor:
             self._anchors[event.anchor] = (key, 1, len(key))
@@ -415,7 +424,7 @@ class _YamlTreeBuilder:
         self._count_nodes(event, 1)
         path = self._record_path(event)
         value: dict[str, Json] | list[Json] = {} if isinstance(event, yaml.MappingStartEvent) else []
-        self._stack.append(_OpenContainer(value, path, event.anchor, self._nodes, self._characters))
+        self._stack.append(_OpenYamlContainer(value, path, event.anchor, self._nodes, self._characters))
 
     def _handle_end(self, event: yaml.Event) -> None:
         container = self._stack.pop()

@@ -20,11 +20,10 @@ from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, mod
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.shorthands import ShortForm, ShortFormModel
-from warrener.core.validation import (
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.validation_messages import (
     JsonPath,
-    Problem,
+    ValidationProblem,
     describe_value,
     find_non_json,
     format_location,
@@ -33,16 +32,17 @@ from warrener.core.validation import (
     sort_problems,
     suggest_name,
 )
+from warrener.core.yaml_shorthands import ShortForm, ShortFormModel
 from warrener.messages.base import NameText
 from warrener.scheduling.limits import MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, merge_limit_uses, parse_limit_uses
 from warrener.scheduling.ordering import DEFAULT_SHARE_KEY
 from warrener.scheduling.retries import Duration, PositiveDuration, RetryPolicy
 from warrener.scheduling.task_policy import QueueOrder
-from warrener.workflow.planning.plan import RunContext, RunPlan, TaskPlan, add_limits
+from warrener.workflow.planning.plan import RunAttributes, RunPlan, TaskPlan, add_limits
 from warrener.workflow.spec.base import SpecModel, validate_model
 from warrener.workflow.spec.task import ClassName, LimitList, Priority
 from warrener.workflow.templates import TEMPLATE_OPEN
-from warrener.workflow.templates.requirements import parse_requirement
+from warrener.workflow.templates.requirement_expressions import parse_requirement
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
@@ -66,7 +66,7 @@ def _validate_keys(entries: dict[str, Any]) -> dict[str, Any]:
     return entries
 
 
-class ReserveSpec(SpecModel):
+class SlotReservationSpec(SpecModel):
     """The worker slots that are reserved for a task class, per site and task queue, as in `{job: 2, strict: true}`."""
 
     slots: dict[str, int]
@@ -91,7 +91,7 @@ class ReserveSpec(SpecModel):
         return {"slots": slots, **{name: value[name] for name in value.keys() - slots.keys()}}
 
 
-class ClassAccessSpec(ShortFormModel):
+class TaskClassAccessSpec(ShortFormModel):
     """The owners and projects that may use a task class. A plain list is short for `owners`."""
 
     short_form = ShortForm("owners", (list,), "a list of owners, or a mapping with owners: and projects:")
@@ -109,8 +109,8 @@ class TaskClassSpec(SpecModel):
     retry: RetryPolicy | None = None
     limits: LimitList = ()
     order: QueueOrder = "path"
-    reserve: ReserveSpec | None = None
-    allow: ClassAccessSpec | None = None
+    reserve: SlotReservationSpec | None = None
+    allow: TaskClassAccessSpec | None = None
     max_priority: Priority | None = None
 
     @model_validator(mode="before")
@@ -140,7 +140,7 @@ def _validate_rule_condition(text: str) -> str:
     return text
 
 
-class ClassRuleSpec(SpecModel):
+class TaskClassRuleSpec(SpecModel):
     """A rule that assigns a task class and a priority to matching runs, unless they specify their own."""
 
     when: Annotated[str, AfterValidator(_validate_rule_condition)]
@@ -158,7 +158,7 @@ class FairShareSpec(SpecModel):
     half_life: PositiveDuration = timedelta(hours=1)
 
 
-class QuotaSpec(SpecModel):
+class OwnerQuotaSpec(SpecModel):
     """An owner's maximum number of running tasks (`max_running`) and of unfinished runs (`max_queued`)."""
 
     max_running: int | None = Field(default=None, ge=0, le=MAX_LIMIT_VALUE, strict=True)
@@ -192,9 +192,9 @@ class SchedulingPolicy(SpecModel):
     classes: Annotated[dict[ClassName, TaskClassSpec], BeforeValidator(_merge_built_in_classes)] = Field(
         default={}, max_length=32, validate_default=True
     )
-    rules: tuple[ClassRuleSpec, ...] = Field(default=(), max_length=200)
+    rules: tuple[TaskClassRuleSpec, ...] = Field(default=(), max_length=200)
     shares: FairShareSpec | None = None
-    quotas: Annotated[dict[str, QuotaSpec], AfterValidator(_validate_keys)] = Field(default={}, max_length=1_000)
+    quotas: Annotated[dict[str, OwnerQuotaSpec], AfterValidator(_validate_keys)] = Field(default={}, max_length=1_000)
     low_priority_share: Annotated[int, PlainValidator(_parse_low_priority_share)] = 20
     locality_wait: Duration = timedelta(seconds=3)
     """The maximum time that a task waits for a preferred worker while another worker is free."""
@@ -225,7 +225,7 @@ class SchedulingPolicy(SpecModel):
             slots - sites * sum(reserve.slots[task_queue] for reserve in others if reserve.strict and not reserve.lend),
         )
 
-    def get_quota(self, owner: str) -> QuotaSpec:
+    def get_quota(self, owner: str) -> OwnerQuotaSpec:
         """Return the quota of an owner."""
         return self.quotas.get(owner) or self.quotas.get(DEFAULT_SHARE_KEY, _NO_QUOTA)
 
@@ -244,9 +244,9 @@ class SchedulingPolicy(SpecModel):
         return bool(self.shares or self.quotas or any(task_class.allow for task_class in self.classes.values()))
 
     @cached_property
-    def reserves(self) -> Mapping[str, Mapping[str, ReserveSpec]]:
+    def reserves(self) -> Mapping[str, Mapping[str, SlotReservationSpec]]:
         """The slot reservations, by task queue and then by task class."""
-        found: dict[str, dict[str, ReserveSpec]] = {}
+        found: dict[str, dict[str, SlotReservationSpec]] = {}
         for name, fields in self.classes.items():
             if fields.reserve is not None:
                 for task_queue in fields.reserve.slots:
@@ -254,25 +254,27 @@ class SchedulingPolicy(SpecModel):
         return found
 
 
-_NO_QUOTA = QuotaSpec()
+_NO_QUOTA = OwnerQuotaSpec()
 DEFAULT_POLICY = SchedulingPolicy()
 
 
-class ActivePolicy(NamedTuple):
+class ActiveSchedulingPolicy(NamedTuple):
     """The scheduling policy that is in effect. Version 0 means that no policy has ever been applied."""
 
     version: int = 0
     policy: SchedulingPolicy = DEFAULT_POLICY
 
 
-def load_active_policy(tx: Transaction, cached: ActivePolicy) -> ActivePolicy:
+def load_active_policy(tx: Transaction, cached: ActiveSchedulingPolicy) -> ActiveSchedulingPolicy:
     """Return the current policy, which is usually the cached one. Raise `ValueError` if it cannot be parsed."""
     if tx.scheduling.get_version() == cached.version:
         return cached
     row = tx.scheduling.get_latest()
     try:
         return (
-            ActivePolicy() if row is None else ActivePolicy(row.version, parse_scheduling_policy(json.loads(row.text)))
+            ActiveSchedulingPolicy()
+            if row is None
+            else ActiveSchedulingPolicy(row.version, parse_scheduling_policy(json.loads(row.text)))
         )
     except InvalidWorkflowError as error:  # The policy was written by a later release.
         raise ValueError(f"the scheduling file cannot be read: {error}") from error
@@ -296,24 +298,24 @@ def parse_scheduling_policy(value: Json, locate: Callable[[JsonPath], str] = for
     return found
 
 
-def _validate_rules(policy: SchedulingPolicy) -> Iterator[Problem]:
+def _validate_rules(policy: SchedulingPolicy) -> Iterator[ValidationProblem]:
     for n, rule in enumerate(policy.rules):
         if rule.task_class and rule.task_class not in policy.classes:
-            yield Problem(
+            yield ValidationProblem(
                 ("rules", n, "class"), f"there is no class '{rule.task_class}'", rule.task_class, policy.classes
             )
         if not rule.task_class and rule.priority is None:
-            yield Problem(("rules", n), "the rule has no effect; give it a class or a priority")
+            yield ValidationProblem(("rules", n), "the rule has no effect; give it a class or a priority")
         if n < len(policy.rules) - 1 and re.fullmatch(
             r"""true|\w+ like ['"]\*+['"]""", parse_requirement(rule.when).text
         ):
-            yield Problem(
+            yield ValidationProblem(
                 ("rules", n, "when"), "the rule matches every run, and the first match wins; make it the last rule"
             )
 
 
 _EMPTY_CLASS = TaskClassSpec()
-_EMPTY_RULE = ClassRuleSpec(when="true")
+_EMPTY_RULE = TaskClassRuleSpec(when="true")
 
 
 def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> RunPlan:
@@ -354,7 +356,7 @@ def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> Ru
     return replace(plan, tasks=tuple(tasks))
 
 
-def _get_class_error(name: str, run: RunContext, scheduling_policy: SchedulingPolicy) -> str | None:
+def _get_class_error(name: str, run: RunAttributes, scheduling_policy: SchedulingPolicy) -> str | None:
     if name not in scheduling_policy.classes:
         return (
             f"class: there is no class '{name}'{suggest_name(name, scheduling_policy.classes)}; "
@@ -367,7 +369,7 @@ def _get_class_error(name: str, run: RunContext, scheduling_policy: SchedulingPo
 
 
 def _get_class_overrides(
-    task: TaskPlan, run: RunContext, rule: ClassRuleSpec, scheduling_policy: SchedulingPolicy
+    task: TaskPlan, run: RunAttributes, rule: TaskClassRuleSpec, scheduling_policy: SchedulingPolicy
 ) -> dict[str, Any]:
     """Return the scheduling key, priority and policy that a task has after its task class is applied."""
     chosen = run.task_class or task.policy.task_class
@@ -420,7 +422,7 @@ def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]
 
 
 def _get_class_retry(
-    task: TaskPlan, run: RunContext, rule: ClassRuleSpec, name: str, scheduling_policy: SchedulingPolicy
+    task: TaskPlan, run: RunAttributes, rule: TaskClassRuleSpec, name: str, scheduling_policy: SchedulingPolicy
 ) -> dict[str, Any]:
     """Return the retry settings that a task gets from its task class, as updates to the task's policy.
 

@@ -40,8 +40,8 @@ from pydantic import AfterValidator, Field, ValidationError, model_validator
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_binary_size
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import (
     LOCAL_TARGET,
     get_job_queue,
@@ -49,10 +49,10 @@ from warrener.core.task_queues import (
     is_target_name,
     qualify_with_account,
 )
-from warrener.core.validation import (
+from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
-    Problem,
+    ValidationProblem,
     describe_value,
     find_non_json,
     format_location,
@@ -72,8 +72,8 @@ from warrener.workflow.planning.target_settings import (
     validate_resource_limits,
     validate_total_time,
 )
-from warrener.workflow.spec.base import NameRule, SpecModel, validate_model, validate_name
-from warrener.workflow.spec.kinds import APPLICATION_NAME_REGEX, ResourcesSpec, validate_batch_option
+from warrener.workflow.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
+from warrener.workflow.spec.task_kinds import APPLICATION_NAME_REGEX, ResourcesSpec, validate_batch_option
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ _MISPLACED_FIELD_HINTS = {
     **dict.fromkeys(("containers", "image", "conda", "orphan_after", "modules"), _UNSUPPORTED_HINT),
 }
 """Fields that are not valid in this file, each with advice on what to do instead."""
-_APPLICATION_NAME_RULE = NameRule(
+_APPLICATION_NAME_RULE = NameSyntaxRule(
     re.compile(APPLICATION_NAME_REGEX.strip("^$")),
     "an application name must have 1 to 64 letters, digits, ., _, + and -",
 )
@@ -208,7 +208,7 @@ def get_resource_amounts(resources: ResourcesSpec) -> dict[str, float]:
     return resources.model_dump(exclude_none=True, exclude={"time"})
 
 
-class ApplicationSpec(SpecModel):
+class InstalledApplicationSpec(SpecModel):
     """How to run an application on one target."""
 
     argv: tuple[SingleLine, ...] = Field(min_length=1, max_length=100)
@@ -223,7 +223,7 @@ class TargetsConfig(SpecModel):
     """
 
     targets: dict[str, TargetSpec] = Field(default={}, max_length=1_000)
-    applications: dict[str, Annotated[dict[str, ApplicationSpec], Field(min_length=1)]] = Field(
+    applications: dict[str, Annotated[dict[str, InstalledApplicationSpec], Field(min_length=1)]] = Field(
         default={}, max_length=1_000
     )
 
@@ -238,17 +238,17 @@ class TargetsConfig(SpecModel):
 EMPTY_TARGETS_CONFIG = TargetsConfig()
 
 
-class ActiveTargets(NamedTuple):
+class ActiveTargetsConfig(NamedTuple):
     """The targets file that is in effect. Version 0 means that no file has ever been applied."""
 
     version: int = 0
     config: TargetsConfig = EMPTY_TARGETS_CONFIG
 
 
-NO_ACTIVE_TARGETS = ActiveTargets()
+NO_ACTIVE_TARGETS = ActiveTargetsConfig()
 
 
-def load_active_targets(tx: Transaction, cached: ActiveTargets) -> ActiveTargets:
+def load_active_targets(tx: Transaction, cached: ActiveTargetsConfig) -> ActiveTargetsConfig:
     """Return the current targets file, which is usually the cached one. Raise `ValueError` if it is unreadable."""
     if tx.targets.get_version() == cached.version:
         return cached
@@ -256,7 +256,7 @@ def load_active_targets(tx: Transaction, cached: ActiveTargets) -> ActiveTargets
     if row is None:
         return NO_ACTIVE_TARGETS
     try:
-        return ActiveTargets(row.version, parse_targets_config(json.loads(row.text), is_applied=True))
+        return ActiveTargetsConfig(row.version, parse_targets_config(json.loads(row.text), is_applied=True))
     except InvalidWorkflowError as error:  # The file was written by a later release.
         raise ValueError(f"version {row.version} of the targets file cannot be read: {error}") from error
 
@@ -281,7 +281,7 @@ def parse_targets_config(
         )
     problems = list(find_non_json(dict(value)))
     if not problems and len(dump_json(dict(value))) > MAX_TARGETS_FILE_BYTES:
-        problems.append(Problem((), f"is larger than {MAX_TARGETS_FILE_BYTES // 1024} KiB"))
+        problems.append(ValidationProblem((), f"is larger than {MAX_TARGETS_FILE_BYTES // 1024} KiB"))
     if problems:
         raise InvalidWorkflowError(format_problems(problems, locate))
     found = validate_model(TargetsConfig, _reject_misplaced_fields(value, problems), (), problems)
@@ -291,41 +291,47 @@ def parse_targets_config(
             _validate_type_config(target, ("targets", name), problems)
         if target.accounts and (name == LOCAL_TARGET or len(name) > _MAX_ACCOUNT_TARGET_LENGTH):
             message = f"a target with accounts needs its own name, of at most {_MAX_ACCOUNT_TARGET_LENGTH} characters"
-            problems.append(Problem(("targets", name), message))
+            problems.append(ValidationProblem(("targets", name), message))
     if problems or found is None:
         raise InvalidWorkflowError(format_problems(sort_problems(problems, value), locate))
     return found
 
 
-def _validate_type_config(target: TargetSpec, path: JsonPath, problems: list[Problem]) -> None:
+def _validate_type_config(target: TargetSpec, path: JsonPath, problems: list[ValidationProblem]) -> None:
     """Validate a target's `config` with the model of its plug-in."""
     if target.type is None:
         if target.config:
-            problems.append(Problem((*path, "config"), "requires `type`, the name of the plug-in that it is for"))
+            problems.append(
+                ValidationProblem((*path, "config"), "requires `type`, the name of the plug-in that it is for")
+            )
         return
     from warrener.targets.provider import TARGET_PROVIDERS
 
     try:
         model = TARGET_PROVIDERS.load(target.type).config_model
     except PluginError as error:
-        problems.append(Problem((*path, "type"), str(error)))
+        problems.append(ValidationProblem((*path, "type"), str(error)))
     else:
         validate_model(model, target.config, (*path, "config"), problems)
 
 
-def _validate_names(targets: Mapping[str, Json], applications: Mapping[str, Json], problems: list[Problem]) -> None:
+def _validate_names(
+    targets: Mapping[str, Json], applications: Mapping[str, Json], problems: list[ValidationProblem]
+) -> None:
     for name in targets:
         if not is_target_name(name):
             message = (
                 f"{format_name(name)!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9 and single -"
             )
-            problems.append(Problem(("targets", name), message))
+            problems.append(ValidationProblem(("targets", name), message))
     for name, installations in applications.items():
         validate_name(name, _APPLICATION_NAME_RULE, ("applications", name), problems)
         for target in installations if isinstance(installations, Mapping) else ():
             if target not in targets and target != LOCAL_TARGET:
                 message = f"there is no target '{format_name(target)}' in targets:"
-                problems.append(Problem(("applications", name, target), message, target, [*targets, LOCAL_TARGET]))
+                problems.append(
+                    ValidationProblem(("applications", name, target), message, target, [*targets, LOCAL_TARGET])
+                )
 
 
 def _format_config_location(locate: Callable[[JsonPath], str], path: JsonPath) -> str:
@@ -337,7 +343,7 @@ def _get_mapping(value: Mapping[str, Any], part: str) -> Mapping[str, Any]:
     return found if isinstance(found, Mapping) else {}
 
 
-def _reject_misplaced_fields(value: Mapping[str, Any], problems: list[Problem]) -> dict[str, Json]:
+def _reject_misplaced_fields(value: Mapping[str, Any], problems: list[ValidationProblem]) -> dict[str, Json]:
     """Remove misplaced and unimplemented target fields, and add a problem for each. Return the remaining file."""
     targets = _get_mapping(value, "targets")
     if not targets:
@@ -348,7 +354,8 @@ def _reject_misplaced_fields(value: Mapping[str, Any], problems: list[Problem]) 
         if isinstance(fields, Mapping):
             misplaced = [field for field in fields if field in _MISPLACED_FIELD_HINTS]
             problems.extend(
-                Problem(("targets", name, field), f"'{field}' {_MISPLACED_FIELD_HINTS[field]}") for field in misplaced
+                ValidationProblem(("targets", name, field), f"'{field}' {_MISPLACED_FIELD_HINTS[field]}")
+                for field in misplaced
             )
             accepted[name] = {field: field_value for field, field_value in fields.items() if field not in misplaced}
     return {**value, "targets": accepted}
@@ -399,7 +406,7 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
         task.kind is TaskKind.JOB and _requires_targets_config(task) for task in plan.tasks
     ):
         return plan
-    applier = _TargetApplier(targets_config, defer_errors)
+    applier = _TargetSettingsApplier(targets_config, defer_errors)
     tasks = tuple(applier.apply(task) if task.kind is TaskKind.JOB else task for task in plan.tasks)
     if not defer_errors and any(target.accounts for target in targets_config.targets.values()):
         tasks = tuple(_route_to_account(task, plan.run.owner, targets_config, applier.problems) for task in tasks)
@@ -408,19 +415,21 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
     )
     if size > MAX_PLAN_BYTES:
         message = f"the jobs of this run exceed {MAX_PLAN_BYTES:,} bytes after their targets' settings are applied"
-        applier.problems.append(Problem(("tasks",), message))
+        applier.problems.append(ValidationProblem(("tasks",), message))
     if applier.problems:
         raise InvalidWorkflowError(format_problems(applier.problems))
     return replace(plan, tasks=tasks, size_bytes=size)
 
 
-def validate_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[Problem]:
+def validate_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[ValidationProblem]:
     """Check a workflow's jobs against the targets file, and yield the problems that do not depend on parameters."""
     yield from _validate_own_jobs(definition, targets_config)
     yield from validate_sub_workflow_jobs(definition, targets_config)
 
 
-def validate_sub_workflow_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[Problem]:
+def validate_sub_workflow_jobs(
+    definition: WorkflowDefinition, targets_config: TargetsConfig
+) -> Iterator[ValidationProblem]:
     """Check the jobs of a workflow's sub-workflows against the targets file, and yield the problems.
 
     They need this separate check, because a sub-workflow is not planned until it starts.
@@ -431,15 +440,17 @@ def validate_sub_workflow_jobs(definition: WorkflowDefinition, targets_config: T
             yield replace(problem, path=("workflows", name, *problem.path))
 
 
-def _validate_own_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[Problem]:
+def _validate_own_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[ValidationProblem]:
     for task in definition.task_templates:
         if task.kind is TaskKind.JOB:
-            problems: list[Problem] = []
+            problems: list[ValidationProblem] = []
             _resolve_target_settings(task, targets_config, problems)
             yield from problems
 
 
-def _route_to_account(task: TaskPlan, owner: str, targets_config: TargetsConfig, problems: list[Problem]) -> TaskPlan:
+def _route_to_account(
+    task: TaskPlan, owner: str, targets_config: TargetsConfig, problems: list[ValidationProblem]
+) -> TaskPlan:
     """Route a job to the task queue for its owner's account, if its target uses per-owner accounts."""
     name = get_queue_target(task.scheduling_key.task_queue) or ""
     target = targets_config.targets.get(name)
@@ -450,7 +461,7 @@ def _route_to_account(task: TaskPlan, owner: str, targets_config: TargetsConfig,
         return replace(task, scheduling_key=task.scheduling_key._replace(task_queue=task_queue))
     if len(problems) <= MAX_PROBLEMS:
         message = f"the owner '{format_name(owner)}' has no account on {name}; an admin can add one to the targets file"
-        problems.append(Problem(("tasks", task.name, "job", "target"), message))
+        problems.append(ValidationProblem(("tasks", task.name, "job", "target"), message))
     return task
 
 
@@ -461,7 +472,7 @@ def _requires_targets_config(task: TaskPlan) -> bool:
 
 
 @dataclass(slots=True)
-class _TargetApplier:
+class _TargetSettingsApplier:
     """Applies the defaults and limits in the targets file to the jobs of one run.
 
     Results are cached, because many tasks share their spec or policy.
@@ -469,7 +480,7 @@ class _TargetApplier:
 
     config: TargetsConfig
     defer_errors: bool
-    problems: list[Problem] = field(default_factory=list)
+    problems: list[ValidationProblem] = field(default_factory=list)
     _task_cache: dict[tuple[int, int], TaskPlan] = field(default_factory=dict)
     _policy_cache: dict[tuple[int, str, float], TaskPolicy] = field(default_factory=dict)
 
@@ -479,14 +490,14 @@ class _TargetApplier:
         cached = self._task_cache.get(key)
         if cached is not None:
             return replace(task, spec=cached.spec, spec_json=cached.spec_json, policy=cached.policy)
-        found: list[Problem] = []
+        found: list[ValidationProblem] = []
         result = task if len(self.problems) > MAX_PROBLEMS else self._apply_uncached(task, found)
         if not found:
             self._task_cache[key] = result
         self.problems += found
         return result
 
-    def _apply_uncached(self, task: TaskPlan, problems: list[Problem]) -> TaskPlan:
+    def _apply_uncached(self, task: TaskPlan, problems: list[ValidationProblem]) -> TaskPlan:
         settings = _resolve_target_settings(task, self.config, problems)
         if problems and self.defer_errors and "template" in task.spec:
             settings = TargetJobSettings(settings.target, rejection=problems[0].message)
@@ -509,7 +520,7 @@ class _TargetApplier:
 
 
 def _resolve_target_settings(
-    task: TaskPlan, targets_config: TargetsConfig, problems: list[Problem]
+    task: TaskPlan, targets_config: TargetsConfig, problems: list[ValidationProblem]
 ) -> TargetJobSettings:
     """Return the settings of a job's target, and validate the job against them as far as its templates allow."""
     raw_spec: Mapping[str, Json] = task.spec.get("template", task.spec)
@@ -523,18 +534,20 @@ def _resolve_target_settings(
             if targets_config.applications
             else "; an admin can define applications with `warrener admin targets apply`"
         )
-        problems.append(Problem((*path, "application"), message + hint, application, targets_config.applications))
+        problems.append(
+            ValidationProblem((*path, "application"), message + hint, application, targets_config.applications)
+        )
     target = targets_config.get_target(name)
     if target is None:
         message = f"there is no target '{format_name(name)}' in this installation"
-        problems.append(Problem((*path, "target"), message, name, [*targets_config.targets, LOCAL_TARGET]))
+        problems.append(ValidationProblem((*path, "target"), message, name, [*targets_config.targets, LOCAL_TARGET]))
         return TargetJobSettings(name)
     if installations and name not in installations:
         message = (
             f"{format_name(application)} is available on {' and '.join(sorted(installations))}, "
             f"not on {name}{_format_target_hint(name)}"
         )
-        problems.append(Problem((*path, "application"), message))
+        problems.append(ValidationProblem((*path, "application"), message))
     installation = installations.get(name)
     settings = TargetJobSettings(
         name,
@@ -558,17 +571,21 @@ def _format_target_hint(name: str) -> str:
     return " (the default target)" if name == LOCAL_TARGET else ""
 
 
-def _validate_options(options: Mapping[str, str], name: str, target: TargetSpec, path: JsonPath) -> Iterator[Problem]:
+def _validate_options(
+    options: Mapping[str, str], name: str, target: TargetSpec, path: JsonPath
+) -> Iterator[ValidationProblem]:
     for option, value in options.items():
         option_path, allowed = (*path, "options", option), target.options.get(option)
         if allowed is None:
             offers = f"it offers {', '.join(target.options)}" if target.options else "it offers no options"
-            yield Problem(option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}")
+            yield ValidationProblem(
+                option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}"
+            )
         elif value not in allowed:
             message = (
                 f"jobs on {name} cannot use the {option} '{format_name(value)}'; allowed values: {', '.join(allowed)}"
             )
-            yield Problem(option_path, message, value, allowed)
+            yield ValidationProblem(option_path, message, value, allowed)
 
 
 def _get_constant_resources(resources: Json) -> dict[str, float]:
@@ -587,7 +604,7 @@ def _get_constant_resources(resources: Json) -> dict[str, float]:
 # ── Time limits and resource growth ─────────────────────────────────────────────────────────────────────────
 
 
-def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> Iterator[Problem]:
+def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> Iterator[ValidationProblem]:
     """Yield a problem if a job's timeout, or a value to which `retry.grow` raises it or its memory, is too high.
 
     The limits are those of the job's target.
@@ -596,13 +613,13 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
     max_time_s = target.max_time_s or math.inf
     if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
         message = f"{format_duration(timeout_s)} exceeds the time limit on {name}: {format_duration(max_time_s)}"
-        yield Problem((*path, "timeout"), message)
+        yield ValidationProblem((*path, "timeout"), message)
     if _get_last_step(grow.timeout if grow else None) > max_time_s:
         message = f"the last step exceeds the time limit on {name}: {format_duration(max_time_s)}"
-        yield Problem((*path, "retry", "grow", "timeout"), message)
+        yield ValidationProblem((*path, "retry", "grow", "timeout"), message)
     if limits.memory is not None and _get_last_step(grow.memory if grow else None) > limits.memory:
         message = f"the last step exceeds the maximum per job on {name}: {format_binary_size(limits.memory)}"
-        yield Problem((*path, "retry", "grow", "memory"), message)
+        yield ValidationProblem((*path, "retry", "grow", "memory"), message)
 
 
 def _get_max_timeout_s(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> float:

@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.core.sizes import format_binary_size
-from warrener.core.validation import format_name, suggest_name
+from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerRow
@@ -21,14 +21,14 @@ from warrener.scheduling.placement.costs import AttributeValue, PlacementCandida
 from warrener.scheduling.placement.resources import MIB, ResourceVector, get_required_resources
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.plan import TaskPlan
-from warrener.workflow.templates.requirements import BUILT_IN_ATTRIBUTES, SIZE_ATTRIBUTES, parse_requirement
+from warrener.workflow.templates.requirement_expressions import BUILT_IN_ATTRIBUTES, SIZE_ATTRIBUTES, parse_requirement
 
 _BOOLEAN_LABELS = {"": True, "true": True, "false": False}
 _MAX_REASONS = 6
 
 
 @dataclass(slots=True)
-class MatchBudget:
+class WorkerMatchingBudget:
     """Limits the time spent on checking whether tasks have any suitable worker, to about 100 ms by default."""
 
     remaining: int = 500_000

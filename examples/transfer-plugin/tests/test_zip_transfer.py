@@ -2,10 +2,10 @@ import zipfile
 
 import pytest
 
-from warrener_plugins.testing.transfers import FileServer, TransferSuite
+from warrener_plugins.testing.transfers import TransferTestLocation, TransferTestSuite
 
 
-class TestZipTransfer(TransferSuite):
+class TestZipTransfer(TransferTestSuite):
     @pytest.fixture
     def server(self, run_dir):
         members = {}
@@ -16,4 +16,6 @@ class TestZipTransfer(TransferSuite):
                 for member in members.items():
                     archive.writestr(*member)
 
-        return FileServer(lambda path: f"zip:data.zip!/{path}", put_file, forbidden_url="zip:../other/data.zip!/a")
+        return TransferTestLocation(
+            lambda path: f"zip:data.zip!/{path}", put_file, forbidden_url="zip:../other/data.zip!/a"
+        )

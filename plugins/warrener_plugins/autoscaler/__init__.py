@@ -1,7 +1,7 @@
 """The autoscaler (`warrener serve autoscaler`), which starts and stops workers according to the task backlog.
 
 * `config` parses and validates the configuration file.
-* `metrics` derives each pool's backlog and capacity from the schedulers' demand and the list of workers.
+* `demand_tracker` derives each pool's backlog and capacity from the schedulers' demand and the list of workers.
 * `policy` computes how many workers a pool should have, without I/O.
 * `drivers` start and stop the workers.
 * `service` runs the control loop, and ensures that only one autoscaler manages each pool.
@@ -9,6 +9,6 @@
 The package also provides `warrener serve worker`, which scales within one process by shifting slots between kinds:
 
 * `slot_shifting` computes how to divide the slots, without I/O.
-* `multi_kind` applies that division to running workers.
+* `multi_kind_worker` applies that division to running workers.
 * `multi_kind_service` parses the options and starts the workers.
 """

@@ -12,8 +12,8 @@ from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
+from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.service import run_service
-from warrener.runtime.watchdog import monitor_service
 from warrener_plugins.autoscaler.config import AutoscalerSettings, read_autoscaler_config
 from warrener_plugins.autoscaler.drivers import create_driver
 from warrener_plugins.autoscaler.service import AutoscalerService

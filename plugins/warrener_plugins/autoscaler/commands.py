@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.commands.serve import read_cluster_settings, run_service_and_exit
 from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_result, print_table
-from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import JsonOption, open_client, parse_duration_option
 
 if TYPE_CHECKING:
-    from warrener.api.admin import PoolView
+    from warrener.api.admin import WorkerPoolView
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -45,7 +45,7 @@ def status(*, as_json: JsonOption = False) -> None:
         _print_pools(pools)
 
 
-def _print_pools(pools: list[PoolView]) -> None:
+def _print_pools(pools: list[WorkerPoolView]) -> None:
     print_table(
         ("POOL", "QUEUES", "SITE", "HOST", "RUNNING", "DRAINING", "DESIRED", "MIN-MAX", "LAST SEEN"),
         [
@@ -120,8 +120,8 @@ def serve_worker(
     ] = None,
 ) -> None:
     """Run several kinds of task in one process, with shared slots."""
-    from warrener_plugins.autoscaler.multi_kind import REBALANCE_COOLDOWN
     from warrener_plugins.autoscaler.multi_kind_service import DEFAULT_KINDS, create_multi_kind_worker
+    from warrener_plugins.autoscaler.multi_kind_worker import REBALANCE_COOLDOWN
 
     settings = read_cluster_settings()
     interval = REBALANCE_COOLDOWN

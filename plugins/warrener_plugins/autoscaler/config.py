@@ -15,8 +15,14 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.kinds import SERVICE_BY_KIND
-from warrener.core.validation import JsonPath, Problem, convert_validation_error, format_path, format_problems
+from warrener.core.task_kinds import SERVICE_BY_KIND
+from warrener.core.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    convert_validation_error,
+    format_path,
+    format_problems,
+)
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.workflow.loader import parse_yaml
 from warrener_plugins.autoscaler.policy import ScalingPolicy
@@ -40,7 +46,7 @@ def _wrap_in_list(value: object) -> object:
     return [value] if isinstance(value, str) else value
 
 
-class ProcessDriverConfig(_StrictModel):
+class ProcessPoolDriverConfig(_StrictModel):
     """Run workers as local processes. They keep running when the autoscaler exits."""
 
     argv: tuple[str, ...] = ()
@@ -52,7 +58,7 @@ class ProcessDriverConfig(_StrictModel):
     """Settings and other environment variables for the workers, added to those of the autoscaler."""
 
 
-class ComposeDriverConfig(_StrictModel):
+class ComposePoolDriverConfig(_StrictModel):
     """Run workers as the containers of a Docker Compose service."""
 
     service: str = Field(min_length=1)
@@ -63,7 +69,7 @@ class ComposeDriverConfig(_StrictModel):
     docker: tuple[str, ...] = Field(default=("docker",), min_length=1)
 
 
-class CommandDriverConfig(_StrictModel):
+class ScriptPoolDriverConfig(_StrictModel):
     """Scale workers with a user-supplied command that receives the desired number of workers."""
 
     argv: tuple[str, ...] = Field(min_length=1)
@@ -86,7 +92,7 @@ class CommandDriverConfig(_StrictModel):
         return self
 
 
-class PoolConfig(_StrictModel):
+class WorkerPoolConfig(_StrictModel):
     """The scaling configuration of one worker pool."""
 
     serves: Annotated[tuple[str, ...], BeforeValidator(_wrap_in_list)] = Field(min_length=1)
@@ -107,9 +113,9 @@ class PoolConfig(_StrictModel):
     """How long fewer workers must have been enough before scaling down. Longer is more stable but more expensive."""
     drain_timeout: PositiveDuration = timedelta(hours=1)
     """How long a worker may take to drain. After that, it is stopped and its attempts are requeued."""
-    processes: ProcessDriverConfig | None = None
-    compose: ComposeDriverConfig | None = None
-    command: CommandDriverConfig | None = None
+    processes: ProcessPoolDriverConfig | None = None
+    compose: ComposePoolDriverConfig | None = None
+    command: ScriptPoolDriverConfig | None = None
 
     @model_validator(mode="before")
     @classmethod
@@ -164,7 +170,7 @@ class AutoscalerConfig(_StrictModel):
     """The version of the file format."""
     every: PositiveDuration = timedelta(seconds=1)
     """How often the pools are evaluated. A shorter interval reacts to bursts sooner."""
-    pools: dict[str, PoolConfig] = Field(min_length=1)
+    pools: dict[str, WorkerPoolConfig] = Field(min_length=1)
 
 
 def read_autoscaler_config(path: Path) -> AutoscalerConfig:
@@ -194,16 +200,18 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
     return config
 
 
-def _validate_config(value: dict[str, Json]) -> tuple[AutoscalerConfig | None, list[Problem]]:
+def _validate_config(value: dict[str, Json]) -> tuple[AutoscalerConfig | None, list[ValidationProblem]]:
     """Validate each pool separately, so that error messages can refer to the valid fields of a pool."""
     raw_pools = value.get("pools")
-    pools: dict[str, PoolConfig] = {}
-    problems: list[Problem] = []
+    pools: dict[str, WorkerPoolConfig] = {}
+    problems: list[ValidationProblem] = []
     for name, pool in raw_pools.items() if isinstance(raw_pools, dict) else ():
         try:
-            pools[str(name)] = PoolConfig.model_validate(pool)
+            pools[str(name)] = WorkerPoolConfig.model_validate(pool)
         except ValidationError as error:
-            problems += [problem for problem, _ in convert_validation_error(error, PoolConfig, ("pools", str(name)))]
+            problems += [
+                problem for problem, _ in convert_validation_error(error, WorkerPoolConfig, ("pools", str(name)))
+            ]
     try:
         config = AutoscalerConfig.model_validate({**value, "pools": pools} if pools else value)
     except ValidationError as error:
@@ -225,12 +233,12 @@ def _build_locator(path: Path, lines: dict[JsonPath, int]) -> Callable[[JsonPath
     return locate
 
 
-def _check_across_pools(config: AutoscalerConfig) -> Iterator[Problem]:
+def _check_across_pools(config: AutoscalerConfig) -> Iterator[ValidationProblem]:
     """Yield problems with pool names, and conflicts between pools."""
     served: dict[tuple[str, str | None], str] = {}
     for name, pool in config.pools.items():
         if not is_valid_name(name) or len(name) > _MAX_POOL_NAME_CHARS:
-            yield Problem(
+            yield ValidationProblem(
                 ("pools", name),
                 f"a pool's name must have 1 to {_MAX_POOL_NAME_CHARS} characters from a-z, 0-9 and -, "
                 "and must not start or end with -",
@@ -238,7 +246,7 @@ def _check_across_pools(config: AutoscalerConfig) -> Iterator[Problem]:
         for task_queue in pool.serves:
             other = served.setdefault((task_queue, pool.site), name)
             if other != name:
-                yield Problem(
+                yield ValidationProblem(
                     ("pools", name, "serves"),
                     f"the pool {other} already serves {task_queue} at the same site; "
                     "both pools would scale for the same backlog",

@@ -13,14 +13,14 @@ from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.kinds import SERVICE_BY_KIND
+from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.core.task_queues import get_app_queue
-from warrener.core.validation import suggest_name
+from warrener.core.validation_messages import suggest_name
 from warrener.runtime.health import OFF
 from warrener.worker.functions.worker import Worker
-from warrener_plugins.autoscaler.multi_kind import MultiKindWorker
+from warrener_plugins.autoscaler.multi_kind_worker import MultiKindWorker
 from warrener_plugins.autoscaler.slot_shifting import SlotBounds
-from warrener_services.cli.launch.apps import load_apps
+from warrener_services.cli.launch.app_loader import load_apps
 
 DEFAULT_KINDS = "env,stage,job"
 _KIND_PATTERN = re.compile(r"(?P<kind>[a-z0-9-]+)(?::(?P<least>\d{1,6})(?:-(?P<most>\d{1,6}))?)?")

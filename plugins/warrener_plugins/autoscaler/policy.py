@@ -33,7 +33,7 @@ class ScalingPolicy:
 
 
 @dataclass(frozen=True, slots=True)
-class PoolMetrics:
+class WorkerPoolLoad:
     """The load on a pool's task queues. Amounts of work are measured in slots."""
 
     queued: int = 0
@@ -83,7 +83,7 @@ class ScalingDecision:
     reason: str
 
 
-def compute_desired_count(policy: ScalingPolicy, metrics: PoolMetrics, running: int) -> tuple[int, str]:
+def compute_desired_count(policy: ScalingPolicy, metrics: WorkerPoolLoad, running: int) -> tuple[int, str]:
     """Return the number of workers needed for the current load, within the pool's bounds, and an explanation."""
     work = metrics.queued + metrics.in_flight
     slots = _compute_needed_slots(policy, metrics, work)
@@ -100,7 +100,7 @@ def compute_desired_count(policy: ScalingPolicy, metrics: PoolMetrics, running: 
 
 
 def decide_scaling(
-    policy: ScalingPolicy, metrics: PoolMetrics, running: int, history: ScalingHistory, now_s: float
+    policy: ScalingPolicy, metrics: WorkerPoolLoad, running: int, history: ScalingHistory, now_s: float
 ) -> tuple[ScalingDecision, ScalingHistory]:
     """Decide how many workers the pool should have, and return the decision with the updated history.
 
@@ -130,7 +130,7 @@ def record_scaling(history: ScalingHistory, running: int, count: int, now_s: flo
     return replace(history, changed_s=now_s, scaled_up_s=now_s if count > running else history.scaled_up_s)
 
 
-def _compute_needed_slots(policy: ScalingPolicy, metrics: PoolMetrics, work: int) -> int:
+def _compute_needed_slots(policy: ScalingPolicy, metrics: WorkerPoolLoad, work: int) -> int:
     """Return the number of worker slots needed to clear the backlog in time, but no more than its tasks can occupy."""
     # If the duration is unknown, assume that a task takes the whole target time.
     mean_s = metrics.mean_s or policy.clear_backlog_within_s
@@ -185,7 +185,7 @@ def _apply_scale_down_cooldown(
     return max(needed, desired), reason
 
 
-def _format_reason(policy: ScalingPolicy, metrics: PoolMetrics, work: int, slots: int) -> str:
+def _format_reason(policy: ScalingPolicy, metrics: WorkerPoolLoad, work: int, slots: int) -> str:
     if not work:
         return "nothing to do"
     each = f"{_format_seconds(metrics.mean_s)} each" if metrics.mean_s else "of unknown duration"

@@ -20,7 +20,7 @@ from random import Random
 import structlog
 
 from warrener.api.admin import WorkerView
-from warrener.broker.base import Broker, Delivery, Message
+from warrener.broker.base import Broker, BrokerDelivery, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.backoff import compute_backoff_s
@@ -29,12 +29,12 @@ from warrener.core.errors import BrokerUnavailableError, WarrenerError
 from warrener.core.ids import new_token
 from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, SchedulerDemand
+from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
-from warrener.runtime.supervision import run_with_restarts
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_plugins.autoscaler.config import AutoscalerConfig, PoolConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError, PoolMembers
-from warrener_plugins.autoscaler.metrics import DemandTracker
+from warrener_plugins.autoscaler.config import AutoscalerConfig, WorkerPoolConfig
+from warrener_plugins.autoscaler.demand_tracker import DemandTracker
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolDriver, WorkerPoolMembers
 from warrener_plugins.autoscaler.policy import ScalingDecision, ScalingHistory, decide_scaling, record_scaling
 
 LEADERSHIP_TTL_S = 5.0
@@ -86,7 +86,7 @@ class PoolLeaderLock:
             on_unavailable=on_unavailable,
         )
 
-    async def _handle_reports(self, deliveries: Sequence[Delivery]) -> None:
+    async def _handle_reports(self, deliveries: Sequence[BrokerDelivery]) -> None:
         for report in decode_deliveries(deliveries, AutoscalerStatus):
             if (report.autoscaler_id, report.leader_lock) == (self._instance_name, self._lock_name):
                 if not self.is_leader:
@@ -114,7 +114,7 @@ class AutoscalerService:
     def __init__(
         self,
         config: AutoscalerConfig,
-        drivers: Mapping[str, PoolDriver],
+        drivers: Mapping[str, WorkerPoolDriver],
         *,
         broker: Broker,
         list_workers: Callable[[], Awaitable[Sequence[WorkerView]]],
@@ -134,7 +134,7 @@ class AutoscalerService:
         self._tracker = DemandTracker(self._now_s())
         self._wakeups = {name: asyncio.Event() for name in config.pools}
         self._pools = [
-            _PoolController(name, pool, drivers[name], settings, clock=clock, tracker=self._tracker, rng=rng,
+            _PoolScalingController(name, pool, drivers[name], settings, clock=clock, tracker=self._tracker, rng=rng,
                     leader_lock=PoolLeaderLock(drivers[name].lock_name, instance_name, broker, self._now_s, rng))
             for name, pool in config.pools.items()
         ]  # fmt: skip
@@ -158,7 +158,7 @@ class AutoscalerService:
                     run_with_restarts(f"reconciler of {controller.name}", partial(self._reconcile_forever, controller))
                 )
 
-    async def _reconcile_forever(self, controller: _PoolController) -> None:
+    async def _reconcile_forever(self, controller: _PoolScalingController) -> None:
         wakeup = self._wakeups[controller.name]
         while True:
             wakeup.clear()
@@ -169,13 +169,13 @@ class AutoscalerService:
             except TimeoutError:
                 pass
 
-    async def _report_forever(self, controller: _PoolController) -> None:
+    async def _report_forever(self, controller: _PoolScalingController) -> None:
         """Send the pool's status every second, regardless of the evaluation interval, to renew the leader lock."""
         while True:
             await self._send_report(controller)
             await asyncio.sleep(_REPORT_INTERVAL_S)
 
-    async def _send_report(self, controller: _PoolController) -> None:
+    async def _send_report(self, controller: _PoolScalingController) -> None:
         """Publish the pool's status, and send any pending alert to the administrators.
 
         The status message also comes back to this process, which confirms that it is still the pool's leader.
@@ -209,7 +209,7 @@ class AutoscalerService:
     async def _consume_demand(self) -> None:
         """Consume the schedulers' demand reports until cancelled."""
 
-        async def handle_batch(deliveries: Sequence[Delivery]) -> None:
+        async def handle_batch(deliveries: Sequence[BrokerDelivery]) -> None:
             for body in decode_deliveries(deliveries, SchedulerDemand):
                 self._handle_demand(body)
 
@@ -227,14 +227,14 @@ class AutoscalerService:
                 self._wakeups[controller.name].set()
 
 
-class _PoolController:
+class _PoolScalingController:
     """Scales one pool, and tracks its current state and its last action."""
 
     def __init__(
         self,
         name: str,
-        pool: PoolConfig,
-        driver: PoolDriver,
+        pool: WorkerPoolConfig,
+        driver: WorkerPoolDriver,
         settings: Settings,
         *,
         clock: Clock,
@@ -247,7 +247,7 @@ class _PoolController:
         self._host, self._site = settings.host, pool.site or settings.site
         self._policy = pool.build_policy(settings.slots)
         self._history: ScalingHistory | None = None
-        self._members = PoolMembers()
+        self._members = WorkerPoolMembers()
         self._decision = ScalingDecision(0, 0, "not evaluated yet")
         self._action = ""
         self._action_at: datetime | None = None

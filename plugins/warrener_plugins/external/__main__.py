@@ -9,16 +9,16 @@ from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
+from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.health import OFF
 from warrener.runtime.service import run_service
-from warrener.runtime.watchdog import monitor_service
 from warrener.worker.startup import run_worker
-from warrener_plugins.external.executor import ExternalSettings, load_external_executors
+from warrener_plugins.external.executor import ExternalJobSettings, load_external_executors
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run the service until it is cancelled."""
-    if not (executors := load_external_executors(ExternalSettings.extend(settings))):
+    if not (executors := load_external_executors(ExternalJobSettings.extend(settings))):
         raise InvalidSettingsError(
             "WARRENER_EXTERNAL_SYSTEMS is not set: set it to the file that lists the external systems to serve"
         )

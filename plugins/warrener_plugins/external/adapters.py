@@ -20,18 +20,18 @@ from pydantic import BaseModel, ConfigDict, Field
 from pydantic_core import from_json
 
 from warrener.config.settings import Settings
-from warrener.core.credentials import is_secret_reference
 from warrener.core.errors import FailureCause, TargetDownError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.core.posix import add_shell_fallback, build_script_command
-from warrener.external.base import ExternalAdapter, ExternalJobRequest, LaunchedJob
+from warrener.core.redaction import is_secret_reference
+from warrener.core.shell_and_paths import add_shell_fallback, build_script_command
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob
 from warrener.fs.secrets import read_secret
 from warrener.messages.sensors import SensorResult
 from warrener.transfers.http import HttpResponse, RestrictedHttpClient, parse_url
 
 
-class JobStateMapping(BaseModel):
+class ExternalJobStateMapping(BaseModel):
     """Maps an external system's state names to job outcomes, ignoring case. Any other state means "running"."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -55,7 +55,7 @@ _MAX_RESPONSE_BYTES, _MAX_BODY_EXCERPT = 1024 * 1024, 300
 _ID_PLACEHOLDER = "{id}"
 
 
-class HttpOptions(JobStateMapping):
+class HttpAdapterOptions(ExternalJobStateMapping):
     """The options of the `http` adapter: a service's URLs, and the names of the fields in its JSON responses.
 
     A dot in a field name selects a nested field.
@@ -71,7 +71,7 @@ class HttpOptions(JobStateMapping):
     error_field: str = "error"
 
 
-class HttpAdapter(ExternalAdapter):
+class HttpJobAdapter(ExternalJobAdapter):
     """Runs external jobs through an HTTP API.
 
     Only administrators configure the URLs, so the secrets in the headers are never sent to a host that a user chooses.
@@ -79,7 +79,7 @@ class HttpAdapter(ExternalAdapter):
 
     def __init__(self, options: Mapping[str, Json], settings: Settings) -> None:
         super().__init__(options, settings)
-        self._options = parsed = HttpOptions.model_validate(options)
+        self._options = parsed = HttpAdapterOptions.model_validate(options)
         self._http = RestrictedHttpClient(settings.stage_hosts)
         if any(url and _ID_PLACEHOLDER not in url for url in (parsed.poll, parsed.cancel)):
             raise ValueError(f"the poll and cancel URLs must contain {_ID_PLACEHOLDER}, the placeholder for the job ID")
@@ -88,7 +88,7 @@ class HttpAdapter(ExternalAdapter):
         for url in filter(None, (parsed.launch, parsed.poll, parsed.cancel)):
             parse_url(url)
 
-    async def launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
+    async def launch(self, request: ExternalJobRequest) -> LaunchedExternalJob | None:
         headers = {"Content-Type": "application/json", "Idempotency-Key": request.key}
         if request.callback:
             headers["X-Warrener-Callback"] = request.callback
@@ -101,9 +101,9 @@ class HttpAdapter(ExternalAdapter):
                 "and a job may have started; see the option id_field"
             )
             raise TaskFailedError(FailureCause.REJECTED, message)
-        return LaunchedJob(id=found)
+        return LaunchedExternalJob(id=found)
 
-    async def poll(self, job: LaunchedJob) -> SensorResult:
+    async def poll(self, job: LaunchedExternalJob) -> SensorResult:
         options = self._options
         response = await self._send("GET", _format_job_url(options.poll, job), {})
         if not response.is_success:
@@ -119,7 +119,7 @@ class HttpAdapter(ExternalAdapter):
             str(_get_response_field(response, options.error_field) or ""),
         )
 
-    async def cancel(self, job: LaunchedJob) -> None:
+    async def cancel(self, job: LaunchedExternalJob) -> None:
         options = self._options
         await self._send(
             "POST" if options.cancel else "DELETE", _format_job_url(options.cancel or options.poll, job), {}
@@ -153,7 +153,7 @@ class HttpAdapter(ExternalAdapter):
         raise TaskFailedError(FailureCause.ERROR, message)
 
 
-def _format_job_url(pattern: str, job: LaunchedJob) -> str:
+def _format_job_url(pattern: str, job: LaunchedExternalJob) -> str:
     return pattern.replace(_ID_PLACEHOLDER, quote(job.id, safe=""))
 
 
@@ -172,7 +172,7 @@ _INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LANG", "TZ", "TMPDIR")
 _MAX_SCRIPT_OUTPUT_BYTES, _MAX_STDERR_EXCERPT = 2 * MAX_OUTPUT_BYTES, 500
 
 
-class CommandOptions(JobStateMapping):
+class ScriptAdapterOptions(ExternalJobStateMapping):
     """The options of the `command` adapter: shell scripts that launch, poll and cancel jobs, and their environment."""
 
     launch: str = Field(min_length=1)
@@ -181,7 +181,7 @@ class CommandOptions(JobStateMapping):
     env: dict[str, str] = Field(default={})
 
 
-class CommandAdapter(ExternalAdapter):
+class ScriptJobAdapter(ExternalJobAdapter):
     """Runs external jobs through shell scripts.
 
     Values from users reach the scripts only as prefixed environment variables, and never become part of the script
@@ -190,9 +190,9 @@ class CommandAdapter(ExternalAdapter):
 
     def __init__(self, options: Mapping[str, Json], settings: Settings) -> None:
         super().__init__(options, settings)
-        self._options = CommandOptions.model_validate(options)
+        self._options = ScriptAdapterOptions.model_validate(options)
 
-    async def launch(self, request: ExternalJobRequest) -> LaunchedJob:
+    async def launch(self, request: ExternalJobRequest) -> LaunchedExternalJob:
         variables = {
             **{
                 f"ARG_{name}": value if isinstance(value, str) else dump_json(value)
@@ -208,16 +208,16 @@ class CommandAdapter(ExternalAdapter):
                 FailureCause.REJECTED,
                 "the launch script did not print a job ID as its last line; a job may have started",
             )
-        return LaunchedJob(id=output.splitlines()[-1].strip())
+        return LaunchedExternalJob(id=output.splitlines()[-1].strip())
 
-    async def poll(self, job: LaunchedJob) -> SensorResult:
+    async def poll(self, job: LaunchedExternalJob) -> SensorResult:
         state, _, rest = (await self._run_script("poll", {"JOB_ID": job.id})).partition("\n")
         output: Json = rest or None
         with suppress(ValueError):
             output = from_json(rest, allow_inf_nan=False)
         return self._options.to_sensor_result(state.strip(), output, rest)
 
-    async def cancel(self, job: LaunchedJob) -> None:
+    async def cancel(self, job: LaunchedExternalJob) -> None:
         await self._run_script("cancel", {"JOB_ID": job.id})
 
     async def _run_script(self, script: str, variables: Mapping[str, str], *, from_end: bool = False) -> str:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.serve import read_cluster_settings, run_service_and_exit
-from warrener_services.cli.groups import command
 
 
 @command()

@@ -23,23 +23,23 @@ from warrener.core.errors import (
     TaskFailedError,
 )
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import JsonPath, Problem, format_problems
-from warrener.external.base import ExternalAdapter, ExternalJobRequest, LaunchedJob, validate_output
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import JsonPath, ValidationProblem, format_problems
+from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob, validate_output
 from warrener.external.registry import get_adapter, wrap_plugin_errors
 from warrener.messages.base import NameText
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.worker.executor import Assignment, ExecutorProvider
+from warrener.worker.executor import AssignedAttempt, ExecutorProvider
 from warrener.workflow.loader import load_config_file
 from warrener.workflow.spec.base import SpecModel
-from warrener.workflow.spec.data import validate_to_dict
-from warrener.workflow.spec.external import LAUNCH_FUNCTION, TOKEN_ARGUMENT
-from warrener.workflow.spec.kinds import CallSpec
+from warrener.workflow.spec.data_fields import validate_to_dict
+from warrener.workflow.spec.external_jobs import LAUNCH_FUNCTION, TOKEN_ARGUMENT
+from warrener.workflow.spec.task_kinds import FunctionCallSpec
 
 LAUNCH_TIMEOUT_S = 120.0
 
 
-class ExternalSettings(Settings):
+class ExternalJobSettings(Settings):
     """Settings for jobs in external systems."""
 
     external_systems: OptionalPath = None
@@ -57,10 +57,10 @@ class ExternalJobExecutor:
 
     kind = TaskKind.CALL
 
-    def __init__(self, name: str, adapter: ExternalAdapter, gateway: str) -> None:
+    def __init__(self, name: str, adapter: ExternalJobAdapter, gateway: str) -> None:
         self.name, self._adapter, self._gateway = name, adapter, gateway.rstrip("/")
 
-    async def execute(self, assignment: Assignment) -> Json:
+    async def execute(self, assignment: AssignedAttempt) -> Json:
         """Launch an external job.
 
         If the task is stopped during the launch, this still waits for the job's ID. The event processor needs the ID to
@@ -82,7 +82,7 @@ class ExternalJobExecutor:
         return {"deferred": True, "id": job.id, "job": job.metadata}
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
-        job, cancel_error = LaunchedJob(id=request.location, metadata=request.job), ""
+        job, cancel_error = LaunchedExternalJob(id=request.location, metadata=request.job), ""
         if request.type == "end":
             try:
                 with wrap_plugin_errors("cancel"):
@@ -101,8 +101,8 @@ class ExternalJobExecutor:
             else result
         )
 
-    def _build_request(self, assignment: Assignment) -> ExternalJobRequest:
-        spec = assignment.parse_spec(CallSpec)
+    def _build_request(self, assignment: AssignedAttempt) -> ExternalJobRequest:
+        spec = assignment.parse_spec(FunctionCallSpec)
         args = dict(spec.args)
         token = args.pop(TOKEN_ARGUMENT, None)
         if spec.function != f"{self.name}.{LAUNCH_FUNCTION}" or not str(token).startswith(
@@ -115,21 +115,21 @@ class ExternalJobExecutor:
         callback = self._gateway and f"{self._gateway}{API_PREFIX}/callbacks/{token}"
         return ExternalJobRequest(key, assignment.dispatch.project, args, str(token), callback)
 
-    async def _launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
+    async def _launch(self, request: ExternalJobRequest) -> LaunchedExternalJob | None:
         with wrap_plugin_errors(f"launching a job on {self.name}"):
             try:
                 async with asyncio.timeout(LAUNCH_TIMEOUT_S):
                     job = await self._adapter.launch(request)
             except TimeoutError as error:
                 raise TargetDownError(f"{self.name} did not respond to the launch request in time") from error
-            return None if job is None else LaunchedJob.model_validate(job)
+            return None if job is None else LaunchedExternalJob.model_validate(job)
 
 
 class _ExternalSystemsSpec(SpecModel):
     systems: dict[NameText, dict[str, Any]] = Field(min_length=1, max_length=100)
 
 
-def load_external_executors(settings: ExternalSettings) -> list[ExternalJobExecutor]:
+def load_external_executors(settings: ExternalJobSettings) -> list[ExternalJobExecutor]:
     """Create an executor for each configured external system. The list is empty if no file is configured.
 
     Raises:
@@ -139,13 +139,13 @@ def load_external_executors(settings: ExternalSettings) -> list[ExternalJobExecu
     gateway = settings.gateway_url if settings.gateway_url.startswith(("http:", "https:")) else ""
 
     def build_executors(file: Json, locate: Callable[[JsonPath], str]) -> None:
-        problems: list[Problem] = []
+        problems: list[ValidationProblem] = []
         for name, options in validate_to_dict(_ExternalSystemsSpec, file, (), problems).get("systems", {}).items():
             try:
                 with wrap_plugin_errors("invalid options"):
                     found.append(ExternalJobExecutor(name, get_adapter(name)(options, settings), gateway))
             except TaskFailedError as error:
-                problems.append(Problem(("systems", name), str(error)))
+                problems.append(ValidationProblem(("systems", name), str(error)))
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
 
@@ -163,5 +163,5 @@ class ExternalSystemsProvider(ExecutorProvider):
     """Makes `warrener up` serve the configured external systems."""
 
     def create_executors(self, settings: Settings) -> dict[str, ExternalJobExecutor]:
-        executors = load_external_executors(ExternalSettings.extend(settings))
+        executors = load_external_executors(ExternalJobSettings.extend(settings))
         return {executor.name: executor for executor in executors}

@@ -13,33 +13,33 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, UnavailableError
-from warrener.core.findings import Finding, ok, skipped, warning
 from warrener.core.ids import WorkerName
-from warrener.fs.retention import Cleaner, CoroutineRunner, RunStatusLookup
-from warrener.fs.site import SiteLayout
+from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
+from warrener.fs.site_layout import SiteLayout
 from warrener.scheduling.retries import format_duration
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.base import ActiveWorkerRecord, FailoverStore, Job, Target
 from warrener.targets.failover import FailoverLeaseDirectory
-from warrener.targets.host import CommandResult, evaluate_host
+from warrener.targets.host_checks import HostCommandResult, evaluate_host
 from warrener.targets.provider import HOST_SUBJECT, CrossSiteStager, TargetProvider
-from warrener.worker.failover import ActiveWorkerState
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener.worker.failover import FailoverLeaseRecord
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
-from warrener_plugins.hpc.probe import TargetProbe
+from warrener_plugins.hpc.host_probe import TargetProbe
 from warrener_plugins.hpc.remote import cleanup_server, diagnostics
-from warrener_plugins.hpc.remote.channel import ChannelFactory
 from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
 from warrener_plugins.hpc.remote.cross_site import SshCrossSiteStager
 from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES
+from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory
 from warrener_plugins.hpc.remote.ssh import build_url_connector
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_plugins.hpc.slurm_checks import check_slurm, check_slurm_options
 
 
-class _HpcProvider(TargetProvider):
+class _HpcTargetProvider(TargetProvider):
     """The settings and the checks that the Slurm and SSH targets share."""
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
@@ -52,7 +52,7 @@ class _HpcProvider(TargetProvider):
     async def _get_probe(self) -> TargetProbe:
         """Return the object that runs diagnostic queries on the host that runs the jobs."""
 
-    async def check(self) -> Sequence[Finding]:
+    async def check(self) -> Sequence[DoctorFinding]:
         probe, url = await self._get_probe(), self.settings.target_url
         facts, started_s = await probe.get_host_facts(), time.time()
         record = await probe.read_active_record(self.worker)
@@ -70,17 +70,17 @@ class _HpcProvider(TargetProvider):
             findings += [finding async for finding in check_slurm(probe, facts.uid, self.settings.slots)]
         return findings
 
-    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[Finding]:
+    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
         if not self.settings.batch_system:
             return []
         findings = check_slurm_options(await self._get_probe(), job, options, self._batch_options)
         return [finding async for finding in findings]
 
-    async def run_command(self, argv: Sequence[str]) -> CommandResult:
+    async def run_command(self, argv: Sequence[str]) -> HostCommandResult:
         return await (await self._get_probe()).run(argv)
 
 
-class SlurmProvider(_HpcProvider):
+class SlurmTargetProvider(_HpcTargetProvider):
     """Submits jobs to Slurm from a login node, which shares the site's directory with the compute nodes."""
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
@@ -91,7 +91,7 @@ class SlurmProvider(_HpcProvider):
 
     async def create_target(self) -> Target:
         system = SlurmBatchSystem(self._batch_options)
-        return BatchTarget(self.site.attempts_dir, system, LocalCommandRunner(), lease_dir=self._lease_dir)
+        return BatchTarget(self.site.attempts_dir, system, LocalBatchCommandRunner(), lease_dir=self._lease_dir)
 
     def get_failover_store(self, target: Target) -> FailoverStore:
         del target
@@ -101,7 +101,7 @@ class SlurmProvider(_HpcProvider):
         return TargetProbe(self.site.root)
 
 
-class SshProvider(_HpcProvider):
+class SshTargetProvider(_HpcTargetProvider):
     """Runs jobs on an SSH host, directly or through its Slurm.
 
     Everything shares one connection, because hosts ban clients that log in too often.
@@ -144,7 +144,7 @@ class SshProvider(_HpcProvider):
         self._close_probe()
         await self._pool.close()
 
-    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[Finding]:
+    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
         return [await self._check_second_session(), *await super().check_jobs(job, options)]
 
     @asynccontextmanager
@@ -170,7 +170,7 @@ class SshProvider(_HpcProvider):
             self._probe.close()
             self._probe = None
 
-    async def _check_second_session(self) -> Finding:
+    async def _check_second_session(self) -> DoctorFinding:
         await self._get_probe()
         try:
             (await self.build_connector(module=diagnostics.__name__)()).close()
@@ -184,12 +184,12 @@ class SshProvider(_HpcProvider):
         return ok("sessions", "the host allows the two SSH sessions per connection that a worker needs")
 
 
-def _evaluate_active_worker(name: str, record: ActiveWorkerRecord) -> Finding:
+def _evaluate_active_worker(name: str, record: ActiveWorkerRecord) -> DoctorFinding:
     """Return a health check finding that says whether a worker is currently monitoring the target's jobs, and where."""
     subject = "active worker"
     if not record.token:
         return skipped(subject, f"no worker {name} has used this target yet")
-    active = ActiveWorkerState.parse(record.payload)
+    active = FailoverLeaseRecord.parse(record.payload)
     if record.age_s < active.lease_s and not active.released:
         return ok(subject, f"worker {name} on {active.host} is monitoring the jobs")
     silent = f"no worker has monitored the jobs of {name} for {format_duration(round(record.age_s))}; they keep running"

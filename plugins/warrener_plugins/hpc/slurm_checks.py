@@ -7,19 +7,19 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from warrener.core.findings import Finding, fault, ok, warning
+from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.targets.base import Job, JobStatusUnknown
 from warrener.targets.provider import format_command_error
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS
-from warrener_plugins.hpc.probe import TargetProbe
+from warrener_plugins.hpc.host_probe import TargetProbe
 
 _SUBJECT: Final = "batch system"
 _CONFIG_LINE: Final = re.compile(r"^(\w{1,64}) {1,64}= (\S{1,500})", re.MULTILINE)
 _REPORTED_SETTINGS: Final = ("MaxArraySize", "MaxJobCount", "MinJobAge", "MessageTimeout", "JobRequeue")
 
 
-async def check_slurm(probe: TargetProbe, uid: int, slots: int) -> AsyncIterator[Finding]:
+async def check_slurm(probe: TargetProbe, uid: int, slots: int) -> AsyncIterator[DoctorFinding]:
     """Query Slurm for this user's jobs, its configuration and its job accounting, and yield the findings."""
     query = SlurmBatchSystem(uid=uid).build_status_command()
     rows = query.parse(await probe.run(query.argv))
@@ -38,7 +38,7 @@ async def check_slurm(probe: TargetProbe, uid: int, slots: int) -> AsyncIterator
         yield finding
 
 
-def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: str) -> Iterator[Finding]:
+def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: str) -> Iterator[DoctorFinding]:
     """Evaluate the output of `scontrol show config`. `sacct_error` is why `sacct` failed, or empty if it works."""
     subject = "Slurm limits"
     numbers = {name: int(config[name]) for name in _REPORTED_SETTINGS if config.get(name, "").isdecimal()}
@@ -73,7 +73,7 @@ def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: st
 
 async def check_slurm_options(
     probe: TargetProbe, default_job: Job, offered: Mapping[str, Sequence[str]], batch_options: Sequence[str]
-) -> AsyncIterator[Finding]:
+) -> AsyncIterator[DoctorFinding]:
     """Check whether Slurm would accept a job with the defaults, and one with each option. No job is submitted."""
 
     async def get_rejection(job: Job) -> str:

@@ -20,13 +20,13 @@ from typing import ClassVar
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.posix import POSIX_SHEBANG
-from warrener.core.validation import Problem, format_name, format_problems
-from warrener.fs.confined import ConfinedDirectory, SourceLocation
+from warrener.core.shell_and_paths import POSIX_SHEBANG
+from warrener.core.validation_messages import ValidationProblem, format_name, format_problems
+from warrener.fs.confined_reader import ConfinedFileReader, SourceLocation
 from warrener.plugins import PluginGroup
 
 
-class ImportStatus(StrEnum):
+class LineImportStatus(StrEnum):
     """How completely a source line was translated, ordered from best to worst."""
 
     SUPPORTED = "supported"
@@ -35,7 +35,7 @@ class ImportStatus(StrEnum):
     UNSUPPORTED = "unsupported"
 
 
-_STATUS_SEVERITY = {status: n for n, status in enumerate(ImportStatus)}
+_STATUS_SEVERITY = {status: n for n, status in enumerate(LineImportStatus)}
 _MAX_REASONS = 3
 MAX_IMPORT_LINES = 2_000_000
 """The maximum number of statements in all files of one import."""
@@ -44,12 +44,12 @@ _MAX_PROBLEMS = 5_000
 
 
 @dataclass(slots=True)
-class LineResult:
+class LineImportResult:
     """The import status of one source line, with the reasons for it."""
 
     line: SourceLocation
     text: str
-    status: ImportStatus = ImportStatus.SUPPORTED
+    status: LineImportStatus = LineImportStatus.SUPPORTED
     reasons: list[str] = field(default_factory=list)
 
     @property
@@ -66,10 +66,10 @@ class ImportReport:
     """Collects the line statuses and the problems of one import. A line counts as supported by default."""
 
     def __init__(self) -> None:
-        self._lines: dict[SourceLocation, LineResult] = {}
-        self._problems: list[Problem] = []
+        self._lines: dict[SourceLocation, LineImportResult] = {}
+        self._problems: list[ValidationProblem] = []
 
-    def __iter__(self) -> Iterator[LineResult]:
+    def __iter__(self) -> Iterator[LineImportResult]:
         """Iterate over the results file by file, in the order the files were read, and then by line number."""
         files = {line.file: n for n, line in enumerate(reversed(self._lines))}
         return iter(sorted(self._lines.values(), key=lambda result: (-files[result.line.file], result.line.number)))
@@ -85,14 +85,14 @@ class ImportReport:
                 raise InvalidWorkflowError(
                     [f"{line}: the imported files have more than {MAX_IMPORT_LINES:,} lines in total"]
                 )
-            self._lines[line] = LineResult(line, text)
+            self._lines[line] = LineImportResult(line, text)
 
-    def set_status(self, line: SourceLocation, status: ImportStatus, reason: str) -> None:
+    def set_status(self, line: SourceLocation, status: LineImportStatus, reason: str) -> None:
         """Record that a line was not fully translated, and why.
 
         The worst status wins. Each reason is recorded only once, even if the line applies to many tasks.
         """
-        result = self._lines.setdefault(line, LineResult(line, ""))
+        result = self._lines.setdefault(line, LineImportResult(line, ""))
         if _STATUS_SEVERITY[status] > _STATUS_SEVERITY[result.status]:
             result.status = status
         if reason not in result.reasons and len(result.reasons) < _MAX_REASONS:
@@ -102,7 +102,7 @@ class ImportReport:
         self, line: SourceLocation, message: str, unknown_name: str = "", known_names: Iterable[object] = ()
     ) -> None:
         """Record an error. If `unknown_name` resembles one of `known_names`, the message suggests that name."""
-        self._problems.append(Problem((str(line),), message, unknown_name, known_names))
+        self._problems.append(ValidationProblem((str(line),), message, unknown_name, known_names))
         if len(self._problems) >= _MAX_PROBLEMS:
             self.raise_for_problems()
 
@@ -167,12 +167,12 @@ class ImportRequest:
     time_scale: float = 1.0
     real: bool = False
 
-    def open_directory(self) -> ConfinedDirectory:
+    def open_directory(self) -> ConfinedFileReader:
         """Return a file reader that is confined to `directory`, which defaults to the directory of the imported file.
 
         Imported files are untrusted, so an importer must read the files that they refer to in this way.
         """
-        return ConfinedDirectory(self._root, display_path=str(self._root))
+        return ConfinedFileReader(self._root, display_path=str(self._root))
 
     def get_relative_path(self, path: str | Path) -> str:
         """Convert a path from the command line to a path relative to the root directory of the import."""

@@ -12,14 +12,14 @@ import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.plugins import PluginError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import submit_definition
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.workflow.planning.definition import WorkflowDefinition
-    from warrener_plugins.importers.base import ImportResult, LineResult
+    from warrener_plugins.importers.base import ImportResult, LineImportResult
 
 _EPILOG = """
 [bold]HTCondor DAGMan[/bold]
@@ -160,7 +160,7 @@ def _parse_properties(pairs: list[str]) -> dict[str, str]:
 
 def _validate(result: ImportResult, file: str) -> WorkflowDefinition:
     """Validate an imported workflow like a submission. Raise `InvalidWorkflowError` if it is invalid."""
-    from warrener.core.validation import format_path
+    from warrener.core.validation_messages import format_path
     from warrener.workflow.planning.definition import WorkflowDefinition
 
     return WorkflowDefinition.parse(
@@ -170,7 +170,7 @@ def _validate(result: ImportResult, file: str) -> WorkflowDefinition:
 
 def _print_report(result: ImportResult, *, as_json: bool) -> int:
     """Print the status of each source line. Return the exit code, which is 1 if any line is unsupported."""
-    from warrener_plugins.importers.base import ImportStatus
+    from warrener_plugins.importers.base import LineImportStatus
 
     totals = Counter(item.status for item in result.report)
     if as_json:
@@ -188,14 +188,14 @@ def _print_report(result: ImportResult, *, as_json: bool) -> int:
     else:
         for item in result.report:
             print_line(str(item))
-        statuses = ", ".join(f"{totals[status]} {status}" for status in ImportStatus if totals[status])
+        statuses = ", ".join(f"{totals[status]} {status}" for status in LineImportStatus if totals[status])
         print_stderr(f"{result.format_counts()}. {statuses}.")
-    return 1 if totals[ImportStatus.UNSUPPORTED] else 0
+    return 1 if totals[LineImportStatus.UNSUPPORTED] else 0
 
 
 def _require_submittable(result: ImportResult, file: str) -> None:
     """Raise `InvalidRequestError` if submitting the workflow would behave differently from the original."""
-    from warrener_plugins.importers.base import ImportStatus
+    from warrener_plugins.importers.base import LineImportStatus
 
     if "schedule" in result.definition:
         raise InvalidRequestError(
@@ -203,7 +203,7 @@ def _require_submittable(result: ImportResult, file: str) -> None:
         )
     if result.bundle:
         raise InvalidRequestError(f"{file} has several workflows: write them with --output, then submit or deploy each")
-    if unsupported := [item for item in result.report if item.status is ImportStatus.UNSUPPORTED]:
+    if unsupported := [item for item in result.report if item.status is LineImportStatus.UNSUPPORTED]:
         raise InvalidRequestError(
             f"{file}: {len(unsupported)} of its lines cannot be converted; the first is {unsupported[0]}. "
             "Write the workflow with --output, review it, and submit that file"
@@ -212,10 +212,10 @@ def _require_submittable(result: ImportResult, file: str) -> None:
 
 def _write_result(result: ImportResult, file: str, output: Path | None) -> None:
     """Write the workflow to stdout or a file, or a bundle to stdout or a directory, and print a summary."""
-    from warrener.client.builder import dump_yaml
-    from warrener_plugins.importers.base import ImportStatus
+    from warrener.client.workflow_builder import dump_yaml
+    from warrener_plugins.importers.base import LineImportStatus
 
-    lossy = [item for item in result.report if item.status in (ImportStatus.PARTIAL, ImportStatus.UNSUPPORTED)]
+    lossy = [item for item in result.report if item.status in (LineImportStatus.PARTIAL, LineImportStatus.UNSUPPORTED)]
     header = _format_header_comments(file, lossy)
     if not result.bundle:
         _validate(result, file)
@@ -238,7 +238,7 @@ def _write_result(result: ImportResult, file: str, output: Path | None) -> None:
         print_stderr(f"{lines} not fully converted: warrener workflows import {file} --check")
 
 
-def _format_header_comments(file: str, lossy: list[LineResult]) -> str:
+def _format_header_comments(file: str, lossy: list[LineImportResult]) -> str:
     """Return YAML comments for the top of the workflow file, listing the lines that were not fully converted."""
     if not lossy:
         return ""

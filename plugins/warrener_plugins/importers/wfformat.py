@@ -16,12 +16,12 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from warrener.client.builder import Workflow
+from warrener.client.workflow_builder import Workflow
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.core.validation import (
+from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
-    Problem,
+    ValidationProblem,
     convert_validation_error,
     describe_value,
     format_name,
@@ -39,7 +39,7 @@ from warrener_plugins.importers.base import (
     build_task_names,
     sanitize_workflow_name,
 )
-from warrener_services.cli.parsing import read_stdin
+from warrener_services.cli.input_parsing import read_stdin
 
 SCHEMA_VERSION = "1.5"
 
@@ -71,33 +71,33 @@ class _WfFormatModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
 
-class _TaskSpecification(_WfFormatModel):
+class _WfFormatTaskSpecification(_WfFormatModel):
     id: str
     parents: tuple[str, ...] = ()
     children: tuple[str, ...] = ()
 
 
-class _Specification(_WfFormatModel):
-    tasks: tuple[_TaskSpecification, ...] = Field(min_length=1)
+class _WfFormatSpecification(_WfFormatModel):
+    tasks: tuple[_WfFormatTaskSpecification, ...] = Field(min_length=1)
 
 
-class _TaskExecution(_WfFormatModel):
+class _WfFormatTaskExecution(_WfFormatModel):
     id: str
     seconds: float | None = Field(default=None, alias="runtimeInSeconds", ge=0, allow_inf_nan=False, strict=True)
 
 
-class _Execution(_WfFormatModel):
-    tasks: tuple[_TaskExecution, ...] = ()
+class _WfFormatExecution(_WfFormatModel):
+    tasks: tuple[_WfFormatTaskExecution, ...] = ()
 
 
-class _Workflow(_WfFormatModel):
-    specification: _Specification
-    execution: _Execution = _Execution()
+class _WfFormatWorkflow(_WfFormatModel):
+    specification: _WfFormatSpecification
+    execution: _WfFormatExecution = _WfFormatExecution()
 
 
-class _Document(_WfFormatModel):
+class _WfFormatDocument(_WfFormatModel):
     name: str = ""
-    workflow: _Workflow
+    workflow: _WfFormatWorkflow
 
 
 def parse_execution(text: str, source: str) -> RecordedExecution:
@@ -110,7 +110,7 @@ def parse_execution(text: str, source: str) -> RecordedExecution:
     def locate(path: JsonPath) -> str:
         return f"{source}: {format_path(path)}" if path else source
 
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     document = _parse_document(text, problems)
     tasks = _build_tasks(document.workflow, problems) if document else ()
     if document is None or problems:
@@ -121,32 +121,36 @@ def parse_execution(text: str, source: str) -> RecordedExecution:
     return execution
 
 
-def _parse_document(text: str, problems: list[Problem]) -> _Document | None:
+def _parse_document(text: str, problems: list[ValidationProblem]) -> _WfFormatDocument | None:
     try:
         value: Any = json.loads(text)
     except json.JSONDecodeError as error:
-        problems.append(Problem((), f"invalid JSON: line {error.lineno}, column {error.colno}: {error.msg}"))
+        problems.append(ValidationProblem((), f"invalid JSON: line {error.lineno}, column {error.colno}: {error.msg}"))
         return None
     # The text has a number with thousands of digits, or thousands of nested brackets.
     except (ValueError, RecursionError):
-        problems.append(Problem((), "cannot parse the JSON: a number is too long, or the nesting is too deep"))
+        problems.append(
+            ValidationProblem((), "cannot parse the JSON: a number is too long, or the nesting is too deep")
+        )
         return None
     if not isinstance(value, dict):
-        problems.append(Problem((), f"not a WfFormat document: expected a mapping, got {describe_value(value)}"))
+        problems.append(
+            ValidationProblem((), f"not a WfFormat document: expected a mapping, got {describe_value(value)}")
+        )
     elif "schemaVersion" not in value:
-        problems.append(Problem((), "not a WfFormat document: schemaVersion is missing"))
+        problems.append(ValidationProblem((), "not a WfFormat document: schemaVersion is missing"))
     elif value["schemaVersion"] != SCHEMA_VERSION:
         message = f"WfFormat {format_name(value['schemaVersion'])} is not supported, only {SCHEMA_VERSION}"
-        problems.append(Problem((), f"{message}; upgrade older files with the tools from wfcommons.org"))
+        problems.append(ValidationProblem((), f"{message}; upgrade older files with the tools from wfcommons.org"))
     else:
         try:
-            return _Document.model_validate(value)
+            return _WfFormatDocument.model_validate(value)
         except ValidationError as error:
-            problems.extend(problem for problem, _ in convert_validation_error(error, _Document, ()))
+            problems.extend(problem for problem, _ in convert_validation_error(error, _WfFormatDocument, ()))
     return None
 
 
-def _build_tasks(workflow: _Workflow, problems: list[Problem]) -> tuple[RecordedTask, ...]:
+def _build_tasks(workflow: _WfFormatWorkflow, problems: list[ValidationProblem]) -> tuple[RecordedTask, ...]:
     """Merge the specification and the execution record of each task. Either end of an edge may declare it."""
     specified = workflow.specification.tasks
     seconds = {task.id: task.seconds for task in workflow.execution.tasks if task.seconds is not None}
@@ -160,14 +164,14 @@ def _build_tasks(workflow: _Workflow, problems: list[Problem]) -> tuple[Recorded
 
 
 def _validate_tasks(
-    tasks: Collection[_TaskSpecification], seconds: Mapping[str, float], known: Mapping[str, object]
-) -> Iterator[Problem]:
+    tasks: Collection[_WfFormatTaskSpecification], seconds: Mapping[str, float], known: Mapping[str, object]
+) -> Iterator[ValidationProblem]:
     base_path: JsonPath = ("workflow", "specification", "tasks")
     for name, count in Counter(task.id for task in tasks).items():
         if count > 1:
-            yield Problem(base_path, f"{count} tasks have the id '{format_name(name)}'; ids must be unique")
+            yield ValidationProblem(base_path, f"{count} tasks have the id '{format_name(name)}'; ids must be unique")
     if tasks and not seconds:
-        yield Problem(
+        yield ValidationProblem(
             (), "no task run times are recorded (workflow.execution); only a recorded execution can be replayed"
         )
         return
@@ -176,11 +180,11 @@ def _validate_tasks(
             return
         if task.id not in seconds:
             message = f"the task '{format_name(task.id)}' has no runtimeInSeconds"
-            yield Problem(("workflow", "execution", "tasks"), message)
+            yield ValidationProblem(("workflow", "execution", "tasks"), message)
         for field, named in (("parents", task.parents), ("children", task.children)):
             for other in named:
                 if other not in known:
-                    yield Problem(
+                    yield ValidationProblem(
                         (*base_path, task.id, field),
                         f"there is no task '{format_name(other)}'{suggest_name(other, known)}",
                     )

@@ -20,14 +20,14 @@ from functools import cache
 from importlib.util import find_spec
 from itertools import chain
 
-from warrener.scheduling.placement.capacity import FreeCapacity, NodeCohort, PlacementCostTable
 from warrener.scheduling.placement.costs import PlacementCandidate
+from warrener.scheduling.placement.greedy_placement import EquivalentNodeGroup, FreeCapacity, PlacementCostTable
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.placement.strategies import (
-    GroupAssignment,
-    Placement,
+    IdenticalTaskGroup,
+    NodeAssignment,
+    PlacementSolution,
     PlacementStrategy,
-    TaskGroup,
     build_placement,
     fill_greedily,
 )
@@ -39,13 +39,15 @@ _MAX_SEARCH_STEPS = 5_000
 """The size limits of the branch-and-bound search, which keep it to about 20 ms."""
 
 
-class MinCostStrategy(PlacementStrategy):
+class MinCostPlacementStrategy(PlacementStrategy):
     """Finds a cheaper assignment of tasks to workers than the greedy one, by solving a minimum-cost flow problem.
 
     The greedy assignment is kept if the problem is too large to solve within one scheduler tick.
     """
 
-    def improve(self, groups: Sequence[TaskGroup], cost_table: PlacementCostTable, greedy: Placement) -> Placement:
+    def improve(
+        self, groups: Sequence[IdenticalTaskGroup], cost_table: PlacementCostTable, greedy: PlacementSolution
+    ) -> PlacementSolution:
         needs = {group.candidate.need for group in groups}
         group_arcs = sum(len(cost_table.get_costs(group.candidate)) for group in groups)
         if group_arcs + 2 * len(needs) * len(cost_table.nodes) > _MAX_ARCS:
@@ -59,7 +61,9 @@ def has_solver() -> bool:
     return find_spec("ortools") is not None
 
 
-def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTable, incumbent: Placement) -> Placement:
+def improve_placement(
+    groups: Sequence[IdenticalTaskGroup], cost_table: PlacementCostTable, incumbent: PlacementSolution
+) -> PlacementSolution:
     """Return an assignment of tasks to workers that costs less than `incumbent`, or else `incumbent` itself.
 
     The result is deterministic.
@@ -76,34 +80,34 @@ def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTabl
         incumbent = min(incumbent, _place_by_flows(groups, capacity), key=lambda placement: placement.cost_ms)
     is_mixed = len({group.candidate.need for group in groups}) > 1
     if incumbent.cost_ms > ideal_ms and is_mixed and sum(group.tasks for group in groups) <= _MAX_SEARCH_TASKS:
-        incumbent = _BranchAndBound(groups, cost_table, min_costs_ms, incumbent).best
+        incumbent = _BranchAndBoundPlacer(groups, cost_table, min_costs_ms, incumbent).best
     return incumbent
 
 
-def _place_by_flows(groups: Sequence[TaskGroup], capacity: FreeCapacity) -> Placement:
-    found: list[GroupAssignment] = []
+def _place_by_flows(groups: Sequence[IdenticalTaskGroup], capacity: FreeCapacity) -> PlacementSolution:
+    found: list[NodeAssignment] = []
     for slots in sorted({group.candidate.need.slots for group in groups}, reverse=True):
         remaining = {k: group.tasks for k, group in enumerate(groups) if group.candidate.need.slots == slots}
-        for k, n, tasks, cost in _FlowNetwork(groups, remaining, capacity).solve():
+        for k, n, tasks, cost in _PlacementFlowNetwork(groups, remaining, capacity).solve():
             candidate = groups[k].candidate
             if count := min(tasks, capacity.count_fitting(candidate, n)):
                 capacity.allocate(candidate, n, count)
                 remaining[k] -= count
-                found.append(GroupAssignment(k, n, count, cost))
+                found.append(NodeAssignment(k, n, count, cost))
         found += fill_greedily(groups, capacity, remaining.items())
     return build_placement(groups, found, "flow")
 
 
-class _FlowNetwork:
+class _PlacementFlowNetwork:
     """The minimum-cost flow problem that assigns tasks to worker nodes, for the tasks that need the same slot count.
 
     Its vertices are numbered in this order: the nodes, the sink, the groups, and one hub for each cohort.
     """
 
-    def __init__(self, groups: Sequence[TaskGroup], numbers: Collection[int], capacity: FreeCapacity) -> None:
+    def __init__(self, groups: Sequence[IdenticalTaskGroup], numbers: Collection[int], capacity: FreeCapacity) -> None:
         self._capacity, self._sink = capacity, len(capacity.free)
         self._first_hub = self._sink + 1 + len(groups)
-        self._hubs: dict[tuple[NodeCohort, ResourceVector], int] = {}
+        self._hubs: dict[tuple[EquivalentNodeGroup, ResourceVector], int] = {}
         self._supplies: dict[int, int] = {}
         least = ResourceVector(*map(min, zip(*(groups[k].candidate.need for k in numbers), strict=True)))
         self._arcs = [
@@ -114,7 +118,7 @@ class _FlowNetwork:
         for k in numbers:
             self._add(self._sink + 1 + k, groups[k])
 
-    def _add(self, node: int, group: TaskGroup) -> None:
+    def _add(self, node: int, group: IdenticalTaskGroup) -> None:
         (candidate, tasks, unplaced_ms), arcs, hubs, capacity = group, self._arcs, self._hubs, self._capacity
         self._supplies[node] = tasks
         arcs.append((node, self._sink, tasks, unplaced_ms))
@@ -126,7 +130,7 @@ class _FlowNetwork:
             elif fits := capacity.count_fitting(candidate, cohort.members[0]):
                 arcs.append((node, cohort.members[0], fits, cost))
 
-    def _add_hub(self, cohort: NodeCohort, need: ResourceVector) -> int:
+    def _add_hub(self, cohort: EquivalentNodeGroup, need: ResourceVector) -> int:
         hub = self._hubs[cohort, need] = self._first_hub + len(self._hubs)
         self._arcs += [
             (hub, n, fits, 0) for n in cohort.members if (fits := self._capacity.free[n].count_fitting(need))
@@ -165,7 +169,7 @@ class _FlowNetwork:
         return [(self._arcs[arc], flow) for arc, flow in zip(used.tolist(), flows[used].tolist(), strict=True)]
 
 
-class _BranchAndBound:
+class _BranchAndBoundPlacer:
     """Searches for the cheapest assignment of a handful of tasks to workers, by branch and bound.
 
     `min_costs_ms` is the lowest possible cost of a task in each task group.
@@ -173,10 +177,10 @@ class _BranchAndBound:
 
     def __init__(
         self,
-        groups: Sequence[TaskGroup],
+        groups: Sequence[IdenticalTaskGroup],
         cost_table: PlacementCostTable,
         min_costs_ms: Sequence[int],
-        incumbent: Placement,
+        incumbent: PlacementSolution,
     ) -> None:
         self.best, self._groups, self._min_costs_ms = incumbent, groups, min_costs_ms
         self._capacity, self._steps = FreeCapacity(cost_table), _MAX_SEARCH_STEPS
@@ -199,11 +203,11 @@ class _BranchAndBound:
             :_MAX_SEARCH_TASKS
         ]
 
-    def _explore(self, tasks: Sequence[int], chosen: list[GroupAssignment], bound_ms: int) -> None:
+    def _explore(self, tasks: Sequence[int], chosen: list[NodeAssignment], bound_ms: int) -> None:
         if bound_ms >= self.best.cost_ms or not self._steps:
             return
         if not tasks:
-            self.best = Placement(chosen, bound_ms, "search")
+            self.best = PlacementSolution(chosen, bound_ms, "search")
             return
         self._steps -= 1
         k, others_ms = tasks[0], bound_ms - self._min_costs_ms[tasks[0]]
@@ -211,6 +215,6 @@ class _BranchAndBound:
         for cost, n in self._choices[k]:
             if others_ms + cost < self.best.cost_ms and self._capacity.count_fitting(candidate, n):
                 self._capacity.allocate(candidate, n)
-                self._explore(tasks[1:], [*chosen, GroupAssignment(k, n, 1, cost)], others_ms + cost)
+                self._explore(tasks[1:], [*chosen, NodeAssignment(k, n, 1, cost)], others_ms + cost)
                 self._capacity.allocate(candidate, n, -1)
         self._explore(tasks[1:], chosen, others_ms + self._groups[k].unplaced_ms)

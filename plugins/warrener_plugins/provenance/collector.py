@@ -13,12 +13,12 @@ from datetime import datetime
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
-from warrener.core.credentials import is_secret_reference
 from warrener.core.errors import ConflictError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.kinds import TaskKind
+from warrener.core.redaction import is_secret_reference
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.db.rows.runs import RunRow
@@ -92,7 +92,7 @@ _MAX_TEXT_CHARS, _MAX_SPEC_CHARS, _MAX_DEFINITION_CHARS = 2_000, 16 * 1024, 1024
 _BATCH_SIZE = 50
 
 
-class Activity(NamedTuple):
+class ProvenanceActivity(NamedTuple):
     """The provenance record of one run or one task attempt. `error` is empty unless it failed or was cancelled.
 
     A task that did not need a worker, such as a switch or a cache hit, is recorded as attempt 0.
@@ -125,7 +125,7 @@ class RunProvenance:
         self.run, self.omitted = run, set[str]()
         self.params: dict[str, Json] = self._redactor.redact_value(json.loads(run.params))
         self.definition = self._load_definition()
-        self.attempts: list[Activity] = []
+        self.attempts: list[ProvenanceActivity] = []
         self.step_specs: dict[str, str] = {}
         """The task spec of each step. All items of a map share one step, and a child run's tasks are `outer/inner`."""
         self.environments: dict[str, str] = {}
@@ -139,7 +139,9 @@ class RunProvenance:
                 f"see `warrener why {run.id}`"
             )
         error = run.state if run.state in FINAL_RUN_STATES and run.state != "succeeded" else ""
-        self.run_activity = Activity(run.id, f"Run {run.id} of {run.workflow}", run.accepted_at, run.finished_at, error)
+        self.run_activity = ProvenanceActivity(
+            run.id, f"Run {run.id} of {run.workflow}", run.accepted_at, run.finished_at, error
+        )
         self._read_versions()
 
     @property
@@ -194,7 +196,7 @@ class RunProvenance:
             return f"{row.kind}: see the definition"
         return _truncate(f"{row.kind}: {dump_json(self._redactor.redact_value(spec))}")
 
-    def _list_attempts(self, row: TaskRow) -> Iterator[Activity]:
+    def _list_attempts(self, row: TaskRow) -> Iterator[ProvenanceActivity]:
         def get_names(number: int) -> tuple[str, str]:
             return f"{row.run}/{row.name}/{number}", f"{row.name}, attempt {number}" if number else row.name
 
@@ -203,17 +205,17 @@ class RunProvenance:
         if is_done:
             earlier.pop(row.attempt, None)
         for item in earlier.values():
-            is_ok = item.transition in (Transition.REPEAT, Transition.SUCCEED)
+            is_ok = item.transition in (TaskTransition.REPEAT, TaskTransition.SUCCEED)
             error = "" if is_ok else self._format_message(item.cause or item.transition, item.exit_code, item.message)
             description = self._format_message(item.message) if is_ok else ""
-            yield Activity(
+            yield ProvenanceActivity(
                 *get_names(item.attempt), item.started_at, item.ended_at, error, description, worker=item.worker
             )
         if is_done or (row.attempt and row.attempt not in earlier):
             is_bad = row.state in FINAL_TASK_STATES and row.state is not TaskState.SUCCEEDED
             error = self._format_message(row.cause or row.state, row.exit_code, row.message) if is_bad else ""
             description = "" if is_bad else self._format_message(row.message)
-            yield Activity(
+            yield ProvenanceActivity(
                 *get_names(row.attempt), row.started_at, row.finished_at, error, description, worker=row.worker
             )
 

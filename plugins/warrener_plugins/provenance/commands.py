@@ -11,8 +11,8 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_stderr
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import RunArgument, open_client
 
 _EPILOG = """

@@ -7,14 +7,14 @@ from urllib.parse import quote
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.events.datasets import get_version_path
-from warrener_plugins.provenance.collector import Activity, RunProvenance, get_producer_id
+from warrener_plugins.provenance.collector import ProvenanceActivity, RunProvenance, get_producer_id
 
 _PROV_FIELDS = ("label", "startTime", "endTime", "location", "value")
 
 
 def build_prov_json(facts: RunProvenance) -> dict[str, Json]:
     """Build the PROV-JSON document for a run."""
-    prov, row = _ProvDocument(), facts.run
+    prov, row = _ProvJsonBuilder(), facts.run
     run = prov.add_activity(
         facts.run_activity,
         incomplete=facts.omission_note,
@@ -46,7 +46,7 @@ def build_prov_json(facts: RunProvenance) -> dict[str, Json]:
     return {"prefix": {"warrener": "urn:warrener:"}, **prov.records}
 
 
-def _add_attempt(prov: _ProvDocument, facts: RunProvenance, activity: Activity, run: str) -> str:
+def _add_attempt(prov: _ProvJsonBuilder, facts: RunProvenance, activity: ProvenanceActivity, run: str) -> str:
     attempt = prov.add_activity(activity)
     step = prov.add(
         "entity",
@@ -64,7 +64,7 @@ def _add_attempt(prov: _ProvDocument, facts: RunProvenance, activity: Activity, 
     return attempt
 
 
-class _ProvDocument:
+class _ProvJsonBuilder:
     def __init__(self) -> None:
         self.records: dict[str, dict[str, Json]] = defaultdict(dict)
 
@@ -79,7 +79,7 @@ class _ProvDocument:
         self.records[record_type][key] = record
         return key
 
-    def add_activity(self, activity: Activity, **extra: Json) -> str:
+    def add_activity(self, activity: ProvenanceActivity, **extra: Json) -> str:
         start, end = (time and time.isoformat() for time in (activity.started_at, activity.ended_at))
         fields = {
             "label": activity.name,

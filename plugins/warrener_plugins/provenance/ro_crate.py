@@ -11,7 +11,7 @@ from urllib.parse import quote
 from warrener.core.json_utils import Json, dump_json
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.events.datasets import get_version_path
-from warrener_plugins.provenance.collector import Activity, RunProvenance, get_producer_id
+from warrener_plugins.provenance.collector import ProvenanceActivity, RunProvenance, get_producer_id
 
 _RO_CRATE = "https://w3id.org/ro/crate/1.3"
 _PROFILES = {
@@ -26,7 +26,7 @@ _TYPES = {bool: "Boolean", int: "Integer", float: "Float"}
 
 def build_ro_crate(facts: RunProvenance, now: datetime) -> dict[str, Json]:
     """Build `ro-crate-metadata.json`. The crate's only other file is the workflow, embedded in its `text` property."""
-    crate = _CrateBuilder(facts)
+    crate = _RoCrateBuilder(facts)
     crate.add("ro-crate-metadata.json", "CreativeWork", about={"@id": "./"}, conformsTo={"@id": _RO_CRATE})
     profiles = [
         crate.add(url, ["CreativeWork", "Profile"], name=name, version=url.rpartition("/")[2])
@@ -48,7 +48,7 @@ def build_ro_crate(facts: RunProvenance, now: datetime) -> dict[str, Json]:
     return {"@context": f"{_RO_CRATE}/context", "@graph": [*crate.entities.values()]}
 
 
-class _CrateBuilder:
+class _RoCrateBuilder:
     def __init__(self, facts: RunProvenance) -> None:
         self._facts, self._release = facts, version("warrener")
         self.entities: dict[str, Json] = {}
@@ -138,7 +138,7 @@ class _CrateBuilder:
             found[attempt.step].append(self._add_action(attempt, **fields))
         return found
 
-    def _add_action(self, activity: Activity, **fields: Json) -> Json:
+    def _add_action(self, activity: ProvenanceActivity, **fields: Json) -> Json:
         status = "Failed" if activity.error else "Completed" if activity.ended_at else "Active"
         return self.add(
             f"#{activity.id}",

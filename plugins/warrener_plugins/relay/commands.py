@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import OverloadedError, UnavailableError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import format_json, print_line, print_stderr
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
-    from warrener_plugins.relay.delivery import RelayResult, SubmissionTable
+    from warrener_plugins.relay.submission_outbox import RelayedSubmissionResult, SubmissionOutboxTable
 
 _POLL_INTERVAL_S, _RETRY_DELAY_S = 0.5, 2.0
 _EPILOG = """
 [bold]In your application[/bold]
-  from warrener_plugins.relay.submissions import TransactionalSubmitter
+  from warrener_plugins.relay.transactional_submitter import TransactionalSubmitter
   with connection:
       connection.execute("INSERT INTO orders VALUES (17)")
       TransactionalSubmitter().submit(connection, "ship.yaml", key="order-17")
@@ -51,10 +51,10 @@ def relay(
     """
     import asyncio
 
-    from warrener_plugins.relay.delivery import SubmissionTable
+    from warrener_plugins.relay.submission_outbox import SubmissionOutboxTable
 
     async def work() -> int:
-        async with SubmissionTable(database) as table:
+        async with SubmissionOutboxTable(database) as table:
             if init:
                 await table.create()
                 print_stderr("The table warrener_submissions is ready.")
@@ -66,13 +66,13 @@ def relay(
     raise typer.Exit(asyncio.run(work()))
 
 
-async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) -> int:
+async def _run_relay_loop(table: SubmissionOutboxTable, *, once: bool, as_json: bool) -> int:
     import asyncio
 
     from warrener.client.async_client import AsyncClient
     from warrener.config.settings import Settings
     from warrener.messages.signing import read_submit_key
-    from warrener_plugins.relay.delivery import deliver_pending
+    from warrener_plugins.relay.submission_outbox import deliver_pending
 
     key, rejected, last_error = read_submit_key(Settings.read().keys_dir), False, ""
     async with AsyncClient(overload_timeout_s=0) as client:
@@ -96,7 +96,7 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
             await asyncio.sleep(delay_s)
 
 
-def _print_relayed(relayed: RelayResult, *, as_json: bool) -> None:
+def _print_relayed(relayed: RelayedSubmissionResult, *, as_json: bool) -> None:
     if as_json:
         print_line(format_json({"row_id": relayed.row_id, "runs": relayed.runs, "error": relayed.error}))
     elif relayed.error:

@@ -23,8 +23,8 @@ from typing import Final
 
 from warrener.core.errors import UnavailableError
 from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool, SshHost
-from warrener.transfers.ssh import DirectCopier, SshLocation
-from warrener_plugins.scp.script_session import ScriptSession, open_script_session
+from warrener.transfers.ssh import SshHostToHostCopier, SshLocation
+from warrener_plugins.scp.script_session import SshScriptSession, open_script_session
 
 _DEFAULT_AUTHORIZED_KEYS: Final = ".ssh/authorized_keys"
 _KEY_TTL_S: Final = 120
@@ -78,7 +78,7 @@ _FETCH_SCRIPT: Final = """
 """
 
 
-class SingleUseKeyCopier(DirectCopier):
+class SingleUseKeyCopier(SshHostToHostCopier):
     """Copies files directly between the hosts in `WARRENER_STAGE_DIRECT`.
 
     Each entry of `allowed` is `host`, or `host/path` to give the path of the host's authorized keys file.
@@ -124,7 +124,7 @@ class SingleUseKeyCopier(DirectCopier):
         host_key = f"{key.get_algorithm()} {b64encode(key.public_data).decode()}"
         return *map(connection.get_extra_info, ("username", "host", "port")), host_key
 
-    async def _log_in(self, destination_session: ScriptSession, source: SshLocation, to: SshHost) -> None:
+    async def _log_in(self, destination_session: SshScriptSession, source: SshLocation, to: SshHost) -> None:
         """Let the destination host log in to the source host, with a key that is authorized only during that login."""
         key = (await destination_session.expect_reply("ssh-ed25519 [A-Za-z0-9+/]{68}"))[0]
         addresses = (await destination_session.expect_reply(".*"))[0].split()
@@ -157,7 +157,7 @@ def _build_command_option(path: str, marker: str) -> str:
     return f'command="echo; echo {marker}; echo {b64encode(path.encode()).decode()} | base64 -d | xargs -0 cat"'
 
 
-async def _fetch_chunks(destination_session: ScriptSession, size_bytes: int) -> str:
+async def _fetch_chunks(destination_session: SshScriptSession, size_bytes: int) -> str:
     """Tell the destination host to fetch the file chunk by chunk, and return the SHA-256 checksum of its copy.
 
     The worker requests each chunk, so that the copy stops if the worker dies.

@@ -39,7 +39,7 @@ _SCRIPT_PRELUDE: Final = r"""
 """
 
 
-class ScriptSession:
+class SshScriptSession:
     """Exchanges messages with a shell script that is running on an SSH host.
 
     All methods raise `UnavailableError` with a user-facing message.
@@ -100,7 +100,7 @@ class ScriptSession:
 
 
 @asynccontextmanager
-async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: str) -> AsyncIterator[ScriptSession]:
+async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: str) -> AsyncIterator[SshScriptSession]:
     """Run an `sh` script on a host until the context exits.
 
     The script is collapsed into one single-quoted line, so that any login shell, including csh and fish, passes it on
@@ -113,7 +113,7 @@ async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: s
     with _translate_errors(host[0]):
         process = await hosts.start_process(host, f"exec sh -c '{' '.join((_SCRIPT_PRELUDE + script).split())}'")
     try:
-        session = ScriptSession(process, host)
+        session = SshScriptSession(process, host)
         try:
             await session.send_values(session.marker)
             await session.expect_reply("ready")

@@ -21,10 +21,10 @@ from typing import Final, Self
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.fs.threads import run_in_thread
 from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, SshConnectionPool, SshHost
-from warrener.transfers.base import SourceFile, TransferContext, TransferredFile, WritableTransfer
+from warrener.transfers.base import TransferContext, TransferredFile, TransferSourceFile, WritableTransfer
 from warrener.transfers.receiver import CHUNK_BYTES, build_no_space_error, verify_transfer
-from warrener.transfers.ssh import SshRoot, normalize_ssh_url, resolve_location
-from warrener_plugins.scp.script_session import ScriptSession, open_script_session
+from warrener.transfers.ssh import AllowedSshDirectory, normalize_ssh_url, resolve_location
+from warrener_plugins.scp.script_session import SshScriptSession, open_script_session
 
 _MAX_CONCURRENT_FILES: Final = 2
 """The limit for concurrent reads on a host, and separately for writes. Each uses one of sshd's ten sessions.
@@ -65,7 +65,7 @@ class ScpTransfer(WritableTransfer):
 
     def __init__(self, roots: Sequence[str], hosts: SshConnectionPool) -> None:
         self._hosts = hosts
-        self._roots = [SshRoot.parse(root) for root in roots]
+        self._roots = [AllowedSshDirectory.parse(root) for root in roots]
         self._semaphores: dict[tuple[SshHost, bool], asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(_MAX_CONCURRENT_FILES)
         )
@@ -78,15 +78,15 @@ class ScpTransfer(WritableTransfer):
         return normalize_ssh_url(location)
 
     @asynccontextmanager
-    async def open(self, location: str) -> AsyncIterator[SourceFile]:
+    async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
         async with self._open_script(location, f"cannot stage {location}", writing=False) as session:
             file_stat = await session.expect_reply(r"(\d{1,18}) ([0-7]{1,4}) (-?\d{1,12})")
             size_bytes, mode = int(file_stat[1]), int(file_stat[2], 8) & 0o777 | 0o600
             mtime_s = min(max(0, int(file_stat[3])), 2**32 - 1)  # SFTP cannot represent times outside this range.
             chunks = partial(_iter_chunks, session, size_bytes)
-            yield SourceFile(location, chunks, size_bytes, mode=mode, mtime_s=mtime_s, seekable=False)
+            yield TransferSourceFile(location, chunks, size_bytes, mode=mode, mtime_s=mtime_s, seekable=False)
 
-    async def store(self, source: SourceFile, location: str) -> TransferredFile:
+    async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
         async with self._open_script(location, f"cannot stage {source.name} to {location}", writing=True) as session:
             disk_stats = await session.expect_reply(r"(\d{1,20}) (\d{1,10})")
             free_bytes = int(disk_stats[1]) * int(disk_stats[2])
@@ -102,7 +102,7 @@ class ScpTransfer(WritableTransfer):
             return TransferredFile(location, size_bytes, sha256)
 
     @asynccontextmanager
-    async def _open_script(self, url: str, error_prefix: str, *, writing: bool) -> AsyncIterator[ScriptSession]:
+    async def _open_script(self, url: str, error_prefix: str, *, writing: bool) -> AsyncIterator[SshScriptSession]:
         """Start the download or upload script for a URL, and yield its session.
 
         Raises:
@@ -126,7 +126,7 @@ class ScpTransfer(WritableTransfer):
             raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: {error}") from error
 
 
-async def _iter_chunks(session: ScriptSession, size_bytes: int, _start: int) -> AsyncIterator[bytes]:
+async def _iter_chunks(session: SshScriptSession, size_bytes: int, _start: int) -> AsyncIterator[bytes]:
     digest = hashlib.sha256()
     await session.send_values(size_bytes)
     for at in range(0, size_bytes, CHUNK_BYTES):
@@ -136,7 +136,7 @@ async def _iter_chunks(session: ScriptSession, size_bytes: int, _start: int) -> 
     await _verify_checksum(session, digest.hexdigest())
 
 
-async def _upload_chunks(source: SourceFile, session: ScriptSession) -> tuple[int, str]:
+async def _upload_chunks(source: TransferSourceFile, session: SshScriptSession) -> tuple[int, str]:
     """Send a file to the upload script on an SSH host, and return the file's size and SHA-256 digest.
 
     Each chunk is preceded by its size, and a size of zero marks the end.
@@ -152,7 +152,7 @@ async def _upload_chunks(source: SourceFile, session: ScriptSession) -> tuple[in
     return size_bytes, digest.hexdigest()
 
 
-async def _verify_checksum(session: ScriptSession, sha256: str) -> None:
+async def _verify_checksum(session: SshScriptSession, sha256: str) -> None:
     """Raise `UnavailableError` unless the remote file has the checksum of the transferred bytes."""
     remote_sha256 = (await session.expect_reply("[0-9a-f]{64}", timeout_s=CHECKSUM_TIMEOUT_S))[0]
     if remote_sha256 != sha256:

@@ -15,12 +15,12 @@ from typer.testing import CliRunner
 
 from warrener import plugins
 from warrener_services.cli.__main__ import app
-from warrener_services.cli.groups import COMMANDS, ExtensibleGroup
+from warrener_services.cli.command_groups import COMMANDS, ExtensibleCommandGroup
 
 _HEAVY_MODULES = ("asyncio", "httpx", "jinja2", "pydantic", "sqlalchemy", "yaml")
 
 
-class CommandSuite:
+class CliCommandTestSuite:
     """Tests that a command or group works in the CLI and follows its conventions. Override the fixture `name`."""
 
     @pytest.fixture
@@ -35,7 +35,7 @@ class CommandSuite:
         parent_name, _, command_name = name.rpartition(".")
         if parent_name:
             parent = typer.main.get_command(COMMANDS.load_instance(parent_name))
-            assert isinstance(parent, ExtensibleGroup), f"{parent_name} is not a group from create_group"
+            assert isinstance(parent, ExtensibleCommandGroup), f"{parent_name} is not a group from create_group"
             assert command_name not in parent.commands
 
     def test_help_has_description_and_example(self, name: str) -> None:

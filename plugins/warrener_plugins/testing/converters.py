@@ -13,7 +13,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 _OUTPUT = "tasks['writer'].output"
 
 
-class ConverterSuite:
+class FormatConverterTestSuite:
     """Tests that a converter builds a usable task. Override the fixture `name`."""
 
     @pytest.fixture

@@ -1,8 +1,8 @@
 """The conformance suite for environment builders.
 
-Subclass `EnvironmentBuilderSuite` in a test module, and define the fixture `case`. The suite loads the builder through
-its entry point, so the package must be installed. It really builds environments, so choose a small one. It needs pytest
-and pytest-asyncio.
+Subclass `EnvironmentBuilderTestSuite` in a test module, and define the fixture `case`. The suite loads the builder
+through its entry point, so the package must be installed. It really builds environments, so choose a small one. It
+needs pytest and pytest-asyncio.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
 
 
 @dataclass(frozen=True)
-class BuilderCase:
+class EnvironmentBuilderTestCase:
     """The sample environment and the settings with which the test suite exercises an environment builder.
 
     Attributes:
@@ -40,21 +40,23 @@ class BuilderCase:
 
 
 @pytest.mark.asyncio
-class EnvironmentBuilderSuite:
+class EnvironmentBuilderTestSuite:
     """The tests that every environment builder must pass."""
 
     @pytest.fixture
-    def case(self) -> BuilderCase:
+    def case(self) -> EnvironmentBuilderTestCase:
         """Provide the environment to build. Every subclass must override this fixture."""
         raise NotImplementedError
 
     @pytest.fixture
-    def builder(self, case: BuilderCase, tmp_path: Path) -> EnvironmentBuilder:
+    def builder(self, case: EnvironmentBuilderTestCase, tmp_path: Path) -> EnvironmentBuilder:
         """Provide the builder, created as a worker creates it."""
         settings = SiteSettings.model_validate({"state": tmp_path / "state", **case.settings})
         return ENVIRONMENT_BUILDERS.load(case.request.manager).from_settings(settings)
 
-    async def test_requirements_pass_validation(self, builder: EnvironmentBuilder, case: BuilderCase) -> None:
+    async def test_requirements_pass_validation(
+        self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase
+    ) -> None:
         for requirement in (*case.request.requirements, case.failing_requirement):
             builder.validate_requirement(requirement)
 
@@ -63,12 +65,14 @@ class EnvironmentBuilderSuite:
         with pytest.raises(ValueError):  # noqa: PT011 - each builder has its own message
             builder.validate_requirement(requirement)
 
-    async def test_platform_does_not_change_between_plans(self, builder: EnvironmentBuilder, case: BuilderCase) -> None:
+    async def test_platform_does_not_change_between_plans(
+        self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase
+    ) -> None:
         first, second = await builder.plan(case.request), await builder.plan(case.request)
         assert first.platform == second.platform
 
     async def test_environment_is_built_once_and_stays_reusable_after_use(
-        self, builder: EnvironmentBuilder, case: BuilderCase, tmp_path: Path
+        self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase, tmp_path: Path
     ) -> None:
         built, other = await asyncio.gather(*(_build(builder, case.request, tmp_path) for _ in range(2)))
         assert built.path == other.path
@@ -81,7 +85,7 @@ class EnvironmentBuilderSuite:
         assert await _build(builder, case.request, tmp_path) == replace(built, reused=True)
 
     async def test_failed_build_has_cause_env_and_leaves_no_files(
-        self, builder: EnvironmentBuilder, case: BuilderCase, tmp_path: Path
+        self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase, tmp_path: Path
     ) -> None:
         with pytest.raises(TaskFailedError) as failed:
             await _build(builder, replace(case.request, requirements=(case.failing_requirement,), lock=None), tmp_path)
@@ -89,7 +93,7 @@ class EnvironmentBuilderSuite:
         assert _list_environments(tmp_path) == []
 
     async def test_cancelled_build_leaves_no_files(
-        self, builder: EnvironmentBuilder, case: BuilderCase, tmp_path: Path
+        self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase, tmp_path: Path
     ) -> None:
         building = asyncio.create_task(_build(builder, case.request, tmp_path))
         while not (building.done() or _list_environments(tmp_path)):  # noqa: ASYNC110 - there is no event for it

@@ -11,14 +11,14 @@ import pytest
 
 from warrener.core.errors import TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.external.base import ExternalAdapter, ExternalJobRequest, LaunchedJob, validate_output
+from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob, validate_output
 from warrener.messages.sensors import SensorResult
 
-AdapterFactory = Callable[[], ExternalAdapter]
+AdapterFactory = Callable[[], ExternalJobAdapter]
 
 
-class ExternalAdapterSuite:
-    """Tests that an adapter keeps the contract of `ExternalAdapter`, against a real or simulated external system.
+class ExternalAdapterTestSuite:
+    """Tests that an adapter keeps the contract of `ExternalJobAdapter`, against a real or simulated external system.
 
     Override the fixtures `create_adapter`, `short_job_args` and `long_job_args`. Each call goes to a new adapter,
     because in production any worker may be asked about any job.
@@ -71,7 +71,7 @@ class ExternalAdapterSuite:
         assert after.state in ("failed", "absent")
 
     async def _poll_until_ended(
-        self, create_adapter: AdapterFactory, job: LaunchedJob, *, cancel: bool = False
+        self, create_adapter: AdapterFactory, job: LaunchedExternalJob, *, cancel: bool = False
     ) -> SensorResult:
         async with asyncio.timeout(self.timeout_s):
             while True:
@@ -83,9 +83,9 @@ class ExternalAdapterSuite:
                 await asyncio.sleep(self.poll_interval_s)
 
 
-def _launch(create_adapter: AdapterFactory, args: Mapping[str, Json], key: str = "") -> LaunchedJob:
+def _launch(create_adapter: AdapterFactory, args: Mapping[str, Json], key: str = "") -> LaunchedExternalJob:
     """Launch a job, and return it as it would be read back from the database."""
     request = ExternalJobRequest(key or uuid4().hex, "default", args, token=uuid4().hex, callback="")
     job = asyncio.run(create_adapter().launch(request))
     assert job is not None, "this suite is for adapters whose jobs can be polled"
-    return LaunchedJob.model_validate_json(job.model_dump_json())
+    return LaunchedExternalJob.model_validate_json(job.model_dump_json())

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from warrener.client.builder import dump_yaml
+from warrener.client.workflow_builder import dump_yaml
 from warrener.core.errors import InvalidRequestError
 from warrener.workflow.loader import load_workflow
-from warrener_plugins.importers.base import IMPORTERS, Importer, ImportRequest, ImportStatus
+from warrener_plugins.importers.base import IMPORTERS, Importer, ImportRequest, LineImportStatus
 
 
-class ImporterSuite:
+class ImporterTestSuite:
     """Tests that an importer keeps the contract of `Importer`. Override the fixtures `name` and `sample`."""
 
     @pytest.fixture
@@ -33,7 +33,7 @@ class ImporterSuite:
         result = importer.convert(ImportRequest(str(sample)))
         for definition in result.bundle or [result.definition]:
             assert load_workflow(dump_yaml(definition)).task_names
-        assert [str(line) for line in result.report if line.status is ImportStatus.UNSUPPORTED] == []
+        assert [str(line) for line in result.report if line.status is LineImportStatus.UNSUPPORTED] == []
         assert result.format_counts()
 
     def test_check_has_lines_to_report(self, importer: Importer, sample: Path) -> None:

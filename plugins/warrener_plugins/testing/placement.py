@@ -1,6 +1,6 @@
 """The conformance suite for placement strategies.
 
-Subclass `PlacementStrategySuite` in a test module, and set `name`. The suite loads the strategy through its entry
+Subclass `PlacementStrategyTestSuite` in a test module, and set `name`. The suite loads the strategy through its entry
 point, so the package must be installed. It needs pytest.
 """
 
@@ -13,20 +13,22 @@ from typing import ClassVar
 
 import pytest
 
-from warrener.scheduling.placement.capacity import PlacementCostTable
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, explain_mismatch, itemize_cost_ms
+from warrener.scheduling.placement.greedy_placement import PlacementCostTable
 from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 from warrener.scheduling.placement.strategies import (
     PLACEMENT_STRATEGIES,
-    Placement,
+    IdenticalTaskGroup,
+    PlacementSolution,
     PlacementStrategy,
-    TaskGroup,
     place_greedily,
 )
-from warrener.workflow.templates.requirements import parse_requirement
+from warrener.workflow.templates.requirement_expressions import parse_requirement
 
 
-def generate_problem(seed: int, *, is_mixed: bool, size: int = 1) -> tuple[list[TaskGroup], list[PlacementNode]]:
+def generate_problem(
+    seed: int, *, is_mixed: bool, size: int = 1
+) -> tuple[list[IdenticalTaskGroup], list[PlacementNode]]:
     """Return a random placement problem: `3 * size` task groups and up to `4 * size` worker nodes.
 
     With `is_mixed`, the groups need different amounts of resources.
@@ -54,11 +56,13 @@ def generate_problem(seed: int, *, is_mixed: bool, size: int = 1) -> tuple[list[
             inputs=tuple((key, rng.randint(1, 30_000)) for key in rng.sample("abc", 2)),
             expected_duration_s=rng.randint(0, 9),
         )
-        groups.append(TaskGroup(candidate, rng.randint(1, 2), rng.randint(20_000, 200_000)))
+        groups.append(IdenticalTaskGroup(candidate, rng.randint(1, 2), rng.randint(20_000, 200_000)))
     return groups, nodes
 
 
-def check_placement(placement: Placement, groups: Sequence[TaskGroup], nodes: Sequence[PlacementNode]) -> None:
+def check_placement(
+    placement: PlacementSolution, groups: Sequence[IdenticalTaskGroup], nodes: Sequence[PlacementNode]
+) -> None:
     """Assert that a placement is feasible and that its reported cost is correct."""
     free, unplaced, cost_ms = [node.free for node in nodes], [group.tasks for group in groups], 0
     for k, n, tasks, _ in placement.assignments:
@@ -73,7 +77,7 @@ def check_placement(placement: Placement, groups: Sequence[TaskGroup], nodes: Se
     assert placement.cost_ms == cost_ms
 
 
-class PlacementStrategySuite:
+class PlacementStrategyTestSuite:
     """The tests that every placement strategy must pass."""
 
     name: ClassVar[str]

@@ -39,8 +39,8 @@ from warrener.targets.base import (
     JobStatus,
     JobStatusUnknown,
     LeaseEnforcingTarget,
-    RemoteFileStore,
     Target,
+    TargetFileStore,
 )
 
 REF: Final = AttemptRef(RunId("0123456789abcdef"), 2, 1)
@@ -178,13 +178,13 @@ async def _count_runs(target: Target, job: JobFactory) -> int:
     return (await read_output(target, started))["stdout"].count("ran\n")
 
 
-async def _upload(remote_store: RemoteFileStore, directory: Path, data: bytes) -> None:
+async def _upload(remote_store: TargetFileStore, directory: Path, data: bytes) -> None:
     with tempfile.TemporaryFile(buffering=0) as file:
         file.write(data)
         await remote_store.upload(directory, _FILE, file.fileno(), lambda _: None)
 
 
-class _Expiry(NamedTuple):
+class _JobExpiryScenario(NamedTuple):
     """A way in which a job runs out of time, and the stop reason that it must report."""
 
     stop_reason: str
@@ -212,10 +212,10 @@ class _JobFixtures:
         return build
 
 
-class TargetSuite(_JobFixtures):
+class TargetTestSuite(_JobFixtures):
     """The tests that every `Target` must pass. A subclass provides a `TargetTestbed` as the fixture `testbed`.
 
-    The tests of `LeaseEnforcingTarget` and `RemoteFileStore` are skipped if the target does not implement them.
+    The tests of `LeaseEnforcingTarget` and `TargetFileStore` are skipped if the target does not implement them.
     """
 
     @pytest.fixture
@@ -228,18 +228,18 @@ class TargetSuite(_JobFixtures):
         await cancel_all(testbed.make_target())
 
     @pytest.fixture
-    def remote_store(self, target: Target) -> RemoteFileStore:
-        if not isinstance(target, RemoteFileStore):
+    def remote_store(self, target: Target) -> TargetFileStore:
+        if not isinstance(target, TargetFileStore):
             pytest.skip("this target's jobs see the files of the worker's host")
         return target
 
     @pytest.fixture(params=["timeout", "lease"])
-    def expiry(self, request: pytest.FixtureRequest, target: Target) -> _Expiry:
+    def expiry(self, request: pytest.FixtureRequest, target: Target) -> _JobExpiryScenario:
         if request.param == "timeout":
-            return _Expiry("timeout", timeout_s=_EXPIRY_S, lease_s=60.0)
+            return _JobExpiryScenario("timeout", timeout_s=_EXPIRY_S, lease_s=60.0)
         if not isinstance(target, LeaseEnforcingTarget):
             pytest.skip("this target does not enforce leases")
-        return _Expiry("lease", timeout_s=None, lease_s=_EXPIRY_S)
+        return _JobExpiryScenario("lease", timeout_s=None, lease_s=_EXPIRY_S)
 
     # Commands, files, variables, results and progress
 
@@ -434,7 +434,7 @@ class TargetSuite(_JobFixtures):
         assert await _has_daemon_exited(target, job)
 
     async def test_timeout_or_lease_expiry_stops_whole_process_tree(
-        self, target: Target, job: JobFactory, expiry: _Expiry
+        self, target: Target, job: JobFactory, expiry: _JobExpiryScenario
     ) -> None:
         started = await start_job(
             target, job(*shell(_START_DAEMON), timeout_s=expiry.timeout_s), lease_s=expiry.lease_s
@@ -443,7 +443,7 @@ class TargetSuite(_JobFixtures):
         assert await _has_daemon_exited(target, job)
 
     async def test_timeout_or_lease_expiry_stops_job_while_worker_is_frozen(
-        self, target: Target, job: JobFactory, expiry: _Expiry
+        self, target: Target, job: JobFactory, expiry: _JobExpiryScenario
     ) -> None:
         script = "trap 'exit 5' TERM; echo started; while :; do sleep 0.02; done"
         started = await start_job(target, job(*shell(script), timeout_s=expiry.timeout_s), lease_s=expiry.lease_s)
@@ -670,10 +670,10 @@ class TargetSuite(_JobFixtures):
         assert (await _wait_for_result(target, started)).exit_code == 0
         assert (await read_output(target, started))["both"] == "x\nxx\nxxx\n"
 
-    # File transfers, for targets that implement `RemoteFileStore`
+    # File transfers, for targets that implement `TargetFileStore`
 
     async def test_file_is_uploaded_once_and_downloaded_unchanged(
-        self, remote_store: RemoteFileStore, work_dir: Path
+        self, remote_store: TargetFileStore, work_dir: Path
     ) -> None:
         first, second = work_dir / "first/files", work_dir / "second/files"
         assert set(await remote_store.fill_from_cache(first, [_FILE])) == {_FILE.sha256}
@@ -684,7 +684,7 @@ class TargetSuite(_JobFixtures):
             assert b"".join([chunk async for chunk in remote_store.download(directory, _FILE)]) == _DATA
 
     async def test_upload_fails_if_file_changed_after_hashing(
-        self, remote_store: RemoteFileStore, work_dir: Path
+        self, remote_store: TargetFileStore, work_dir: Path
     ) -> None:
         directory = work_dir / "first/files"
         with pytest.raises(OSError, match="modified during the transfer"):
@@ -696,7 +696,7 @@ WorkerFactory = Callable[[], tuple[Target, FailoverStore]]
 """Creates the target and the failover store of one more worker. All the workers have the same name."""
 
 
-class FailoverSuite(_JobFixtures):
+class FailoverStoreTestSuite(_JobFixtures):
     """The tests for a `FailoverStore`. A subclass provides a `WorkerFactory` as the fixture `make_worker`."""
 
     @pytest_asyncio.fixture(autouse=True)

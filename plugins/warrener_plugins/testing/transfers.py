@@ -1,6 +1,6 @@
 """The conformance suite for transfers.
 
-Subclass `TransferSuite` in a test module, and define the fixture `server`. The suite loads the transfer through its
+Subclass `TransferTestSuite` in a test module, and define the fixture `server`. The suite loads the transfer through its
 entry point, so the package must be installed. It skips the tests for writing, directories and sensors if the transfer
 does not support them. It needs pytest and pytest-asyncio.
 """
@@ -20,10 +20,10 @@ import pytest_asyncio
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
-from warrener.fs.site import SiteLayout
-from warrener.transfers.base import DirectoryTransfer, SourceFile, Transfer, WritableTransfer
+from warrener.fs.site_layout import SiteLayout
+from warrener.transfers.base import DirectoryCapableTransfer, Transfer, TransferSourceFile, WritableTransfer
 from warrener_services.data_staging.directory_copy import transfer_directory
-from warrener_services.data_staging.transfers.file import RunDirectory
+from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 DATA = Random(0).randbytes(300_000)  # noqa: S311 - test data
@@ -32,7 +32,7 @@ RUN = RunId("0123456789abcdef")
 
 
 @dataclass(frozen=True)
-class FileServer:
+class TransferTestLocation:
     """An initially empty location that the transfer under test may access.
 
     Attributes:
@@ -53,13 +53,13 @@ class FileServer:
         return self.get_url(name)
 
 
-def make_source(data: bytes, sha256: str | None = None) -> SourceFile:
+def make_source(data: bytes, sha256: str | None = None) -> TransferSourceFile:
     """Return a source file with this content, which announces the checksum `sha256`."""
 
     async def read(start: int) -> AsyncIterator[bytes]:
         yield data[start:]
 
-    return SourceFile("data", read, len(data), mtime_s=1_700_000_000, sha256=sha256)
+    return TransferSourceFile("data", read, len(data), mtime_s=1_700_000_000, sha256=sha256)
 
 
 async def read_file(transfer: Transfer, url: str) -> bytes:
@@ -69,11 +69,11 @@ async def read_file(transfer: Transfer, url: str) -> bytes:
 
 
 @pytest.mark.asyncio
-class TransferSuite:
+class TransferTestSuite:
     """The tests that every transfer must pass."""
 
     @pytest.fixture
-    def server(self) -> FileServer:
+    def server(self) -> TransferTestLocation:
         """Provide the location to test against. Every subclass must override this fixture."""
         raise NotImplementedError
 
@@ -89,12 +89,14 @@ class TransferSuite:
         return site.get_run_dir(RUN)
 
     @pytest.fixture
-    def run_files(self, site: SiteLayout, run_dir: Path) -> RunDirectory:
+    def run_files(self, site: SiteLayout, run_dir: Path) -> RunDirectoryTransfer:
         """Provide the object that reads and writes files in the run directory."""
-        return RunDirectory(site, run_dir)
+        return RunDirectoryTransfer(site, run_dir)
 
     @pytest_asyncio.fixture
-    async def transfer(self, server: FileServer, site: SiteLayout, run_files: RunDirectory) -> AsyncIterator[Transfer]:
+    async def transfer(
+        self, server: TransferTestLocation, site: SiteLayout, run_files: RunDirectoryTransfer
+    ) -> AsyncIterator[Transfer]:
         """Provide the transfer for the server's scheme, created as a worker creates it."""
         settings = SiteSettings.model_validate({"state": site.root.parent, **server.settings})
         async with TransferRegistry(settings) as transfers:
@@ -108,18 +110,23 @@ class TransferSuite:
         return transfer
 
     @pytest.fixture
-    def directories(self, transfer: Transfer) -> DirectoryTransfer:
+    def directories(self, transfer: Transfer) -> DirectoryCapableTransfer:
         """Provide the transfer if it supports directories."""
-        if not isinstance(transfer, DirectoryTransfer):
+        if not isinstance(transfer, DirectoryCapableTransfer):
             pytest.skip("the transfer supports only single files")
         return transfer
 
-    async def test_valid_url_passes_validation(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_valid_url_passes_validation(self, transfer: Transfer, server: TransferTestLocation) -> None:
         type(transfer).validate_url(server.get_url("data.bin"))
 
     @pytest.mark.parametrize("data", [DATA, b""], ids=["large", "empty"])
     async def test_file_is_copied_into_run_directory(
-        self, transfer: Transfer, server: FileServer, run_files: RunDirectory, run_dir: Path, data: bytes
+        self,
+        transfer: Transfer,
+        server: TransferTestLocation,
+        run_files: RunDirectoryTransfer,
+        run_dir: Path,
+        data: bytes,
     ) -> None:
         async with transfer.open(server.add("data.bin", data)) as source:
             assert source.size_bytes in (None, len(data))
@@ -127,32 +134,38 @@ class TransferSuite:
         assert (run_dir / "in/data.bin").read_bytes() == data
         assert (copied.size_bytes, copied.sha256) == (len(data), hashlib.sha256(data).hexdigest())
 
-    async def test_changed_file_is_read_again(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_changed_file_is_read_again(self, transfer: Transfer, server: TransferTestLocation) -> None:
         for data in (b"old", b"new"):
             assert await read_file(transfer, server.add("data", data)) == data
 
-    async def test_seekable_file_can_be_read_from_any_offset(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_seekable_file_can_be_read_from_any_offset(
+        self, transfer: Transfer, server: TransferTestLocation
+    ) -> None:
         async with transfer.open(server.add("data", DATA)) as source:
             for start in (100_001, 0, len(DATA)) if source.seekable else (0,):
                 assert b"".join([chunk async for chunk in source.read(start)]) == DATA[start:]
 
-    async def test_file_can_be_closed_without_reading_it(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_file_can_be_closed_without_reading_it(
+        self, transfer: Transfer, server: TransferTestLocation
+    ) -> None:
         async with transfer.open(server.add("data", DATA)):
             pass
         assert await read_file(transfer, server.get_url("data")) == DATA
 
-    async def test_files_can_be_read_concurrently(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_files_can_be_read_concurrently(self, transfer: Transfer, server: TransferTestLocation) -> None:
         urls = [server.add(f"data{start}", DATA[start:]) for start in range(4)]
         assert await asyncio.gather(*(read_file(transfer, url) for url in urls)) == [DATA[start:] for start in range(4)]
 
-    async def test_opening_missing_file_fails_and_names_it(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_opening_missing_file_fails_and_names_it(
+        self, transfer: Transfer, server: TransferTestLocation
+    ) -> None:
         server.put_file("other", b"other")
         with pytest.raises(TaskFailedError, match="nowhere") as failed:
             async with transfer.open(server.get_url("nowhere")):
                 pass
         assert failed.value.cause is FailureCause.STAGE
 
-    async def test_forbidden_url_is_rejected(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_forbidden_url_is_rejected(self, transfer: Transfer, server: TransferTestLocation) -> None:
         if server.forbidden_url is None:
             pytest.skip("the server has no forbidden URL")
         with pytest.raises(TaskFailedError) as failed:
@@ -163,7 +176,7 @@ class TransferSuite:
                 await transfer.store(make_source(b"data"), server.forbidden_url)
             assert failed.value.cause is FailureCause.REJECTED
 
-    async def test_status_reflects_creation_and_changes(self, transfer: Transfer, server: FileServer) -> None:
+    async def test_status_reflects_creation_and_changes(self, transfer: Transfer, server: TransferTestLocation) -> None:
         if type(transfer).stat is Transfer.stat:
             pytest.skip("the transfer does not support sensors")
         assert await transfer.stat(server.get_url("data")) is None
@@ -173,27 +186,29 @@ class TransferSuite:
             assert (status.is_directory, status.size_bytes) == (False, len(data))
             assert await transfer.stat(server.get_url("data")) == status
 
-    async def test_stored_file_replaces_old_one(self, writer: WritableTransfer, server: FileServer) -> None:
+    async def test_stored_file_replaces_old_one(self, writer: WritableTransfer, server: TransferTestLocation) -> None:
         url = server.get_url("new/directory/result")
         await writer.store(make_source(b"old"), url)
         stored = await writer.store(make_source(DATA), url)
         assert (stored.size_bytes, stored.sha256) == (len(DATA), DIGEST)
         assert await read_file(writer, url) == DATA
 
-    async def test_file_with_wrong_checksum_is_not_stored(self, writer: WritableTransfer, server: FileServer) -> None:
+    async def test_file_with_wrong_checksum_is_not_stored(
+        self, writer: WritableTransfer, server: TransferTestLocation
+    ) -> None:
         url = server.add("data", b"old")
         with pytest.raises(TaskFailedError, match=DIGEST) as failed:
             await writer.store(make_source(b"other", DIGEST), url)
         assert failed.value.cause is FailureCause.STAGE
         assert await read_file(writer, url) == b"old"
 
-    async def test_truncated_file_is_not_stored(self, writer: WritableTransfer, server: FileServer) -> None:
+    async def test_truncated_file_is_not_stored(self, writer: WritableTransfer, server: TransferTestLocation) -> None:
         url = server.add("data", b"old")
         with pytest.raises(TaskFailedError):
             await writer.store(replace(make_source(b"half"), size_bytes=8), url)
         assert await read_file(writer, url) == b"old"
 
-    async def test_cancelled_store_keeps_old_file(self, writer: WritableTransfer, server: FileServer) -> None:
+    async def test_cancelled_store_keeps_old_file(self, writer: WritableTransfer, server: TransferTestLocation) -> None:
         url, stalled = server.add("data", b"old"), asyncio.Event()
 
         async def read(_start: int) -> AsyncIterator[bytes]:
@@ -202,19 +217,19 @@ class TransferSuite:
             await asyncio.Event().wait()
 
         async with asyncio.TaskGroup() as group:
-            storing = group.create_task(writer.store(SourceFile("data", read, 8), url))
+            storing = group.create_task(writer.store(TransferSourceFile("data", read, 8), url))
             await stalled.wait()
             storing.cancel()
         assert await read_file(writer, url) == b"old"
 
     async def test_only_equal_destinations_are_normalized_to_same_text(
-        self, writer: WritableTransfer, server: FileServer
+        self, writer: WritableTransfer, server: TransferTestLocation
     ) -> None:
         directory, first, second = (writer.normalize_destination(server.get_url(path)) for path in ("d/", "d/a", "d/b"))
         assert (first, second) == (f"{directory}/a", f"{directory}/b")
 
     async def test_manifest_lists_files_with_sizes_and_checksums(
-        self, directories: DirectoryTransfer, server: FileServer
+        self, directories: DirectoryCapableTransfer, server: TransferTestLocation
     ) -> None:
         for name, data in {"a.bin": DATA, "deep/b.txt": b"b"}.items():
             await directories.store(make_source(data), server.get_url(f"set/{name}"))
@@ -227,7 +242,7 @@ class TransferSuite:
         assert checksum in (None, DIGEST)
 
     async def test_commit_renames_or_merges_staged_files(
-        self, directories: DirectoryTransfer, server: FileServer
+        self, directories: DirectoryCapableTransfer, server: TransferTestLocation
     ) -> None:
         staging_dir, directory = server.get_url(".staging/"), server.get_url("set/")
         assert not await directories.has_directory(directory)
@@ -239,7 +254,11 @@ class TransferSuite:
         assert sorted(file.path for file in (await directories.build_manifest(directory)).files) == ["first", "second"]
 
     async def test_directory_is_copied_out_and_back(
-        self, directories: DirectoryTransfer, server: FileServer, run_files: RunDirectory, run_dir: Path
+        self,
+        directories: DirectoryCapableTransfer,
+        server: TransferTestLocation,
+        run_files: RunDirectoryTransfer,
+        run_dir: Path,
     ) -> None:
         files, url = {"a": DATA, "deep/b": b""}, server.get_url("copy/")
         for name, data in files.items():
@@ -249,7 +268,7 @@ class TransferSuite:
         assert {name: (run_dir / "back" / name).read_bytes() for name in files} == files
 
     async def test_free_space_is_reported_for_directory_that_does_not_exist_yet(
-        self, directories: DirectoryTransfer, server: FileServer
+        self, directories: DirectoryCapableTransfer, server: TransferTestLocation
     ) -> None:
         free_bytes = await directories.get_free_bytes(server.get_url("not/there/"))
         assert free_bytes is None or free_bytes > len(DATA)

@@ -11,8 +11,8 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener_services.cli.command_groups import ExtensibleCommandGroup
 from warrener_services.cli.formatting.terminal import print_error
-from warrener_services.cli.groups import ExtensibleGroup
 
 _EPILOG = "Get started: run `warrener up`, then `warrener submit FILE --watch`."
 
@@ -21,7 +21,7 @@ _MORE_COMMANDS = ("tasks", "workflows", "data", "events", "workers", "admin", "c
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 
 
-class _RootCommandGroup(ExtensibleGroup):
+class _RootCommandGroup(ExtensibleCommandGroup):
     """The root command group. It has a compact help screen, and rewords the pydantic errors that Typer would show."""
 
     def __init__(self, **attributes: Any) -> None:
@@ -52,7 +52,7 @@ class _RootCommandGroup(ExtensibleGroup):
         except typer.BadParameter as error:
             from pydantic import ValidationError
 
-            from warrener.core.validation import format_error_detail
+            from warrener.core.validation_messages import format_error_detail
 
             if isinstance(error.__cause__, ValidationError):
                 error.message = format_error_detail(error.__cause__.errors(include_url=False)[0])

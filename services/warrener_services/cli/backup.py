@@ -36,7 +36,7 @@ _KEY_PATTERNS = ("*.key", "*.pub")
 
 
 @dataclass(frozen=True, slots=True)
-class Backup:
+class VerifiedBackup:
     """A backup that has been verified."""
 
     directory: Path
@@ -47,7 +47,7 @@ class Backup:
         return sum(file["bytes"] for file in self.manifest["files"].values())
 
 
-async def create_backup(settings: Settings, directory: Path) -> Backup:
+async def create_backup(settings: Settings, directory: Path) -> VerifiedBackup:
     """Back up an installation, which may be running. A failed backup leaves no files behind.
 
     Raises:
@@ -79,10 +79,10 @@ async def create_backup(settings: Settings, directory: Path) -> Backup:
         raise InvalidRequestError(f"the backup cannot be written to {directory}: {error.strerror or error}") from error
     finally:
         shutil.rmtree(temp_dir, ignore_errors=True)
-    return Backup(directory, manifest)
+    return VerifiedBackup(directory, manifest)
 
 
-def verify_backup(directory: Path) -> Backup:
+def verify_backup(directory: Path) -> VerifiedBackup:
     """Verify a backup against its manifest.
 
     Raises:
@@ -106,10 +106,10 @@ def verify_backup(directory: Path) -> Backup:
         raise InvalidRequestError(
             f"{directory} is not a Warrener backup: {_MANIFEST_FILE} is missing or damaged"
         ) from error
-    return Backup(directory, manifest)
+    return VerifiedBackup(directory, manifest)
 
 
-async def restore_backup(settings: Settings, backup: Backup) -> int:
+async def restore_backup(settings: Settings, backup: VerifiedBackup) -> int:
     """Restore the keys, the archive and finally the database. Return the sequence number of this restore.
 
     An existing key that differs is kept as `<name>.replaced`. An archive file is never replaced by a shorter one.

@@ -20,18 +20,18 @@ from typing import TextIO
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import RunRequest
-from warrener.client.address import get_default_owner
+from warrener.client.gateway_address import get_default_owner
 from warrener.client.sync_client import Client, Run
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.validation import describe_value, format_name, suggest_name
+from warrener.core.validation_messages import describe_value, format_name, suggest_name
 from warrener.messages.base import split_into_batches
 from warrener.workflow.loader import parse_plain_scalar, parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.spec.params import STRING_PARAM_TYPES, ParamSpec
-from warrener.workflow.templates.filters import EvaluationBudget
-from warrener_services.cli.formatting.terminal import OverloadReporter, format_json, print_line, print_stderr
+from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener_services.cli.formatting.terminal import OverloadRetryPrinter, format_json, print_line, print_stderr
 
 MAX_LINE_CHARS = 1024 * 1024
 """The maximum length of a line."""
@@ -39,7 +39,7 @@ _SCALAR_TYPES = ("integer", "number", "boolean")
 
 
 @dataclass(frozen=True, slots=True)
-class ParamRow:
+class SweepParamRow:
     """The parameters of one run and the line on which they start. `problems` lists the errors in reading the row."""
 
     line: int
@@ -47,7 +47,7 @@ class ParamRow:
     problems: list[str] = field(default_factory=list)
 
 
-def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
+def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepParamRow]:
     """Yield the rows of a parameter file, skipping blank lines.
 
     Raises:
@@ -78,7 +78,7 @@ def _read_lines(text: TextIO, file: Path) -> Iterator[str]:
 # JSON Lines
 
 
-def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
+def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepParamRow]:
     del specs  # JSON values are already typed.
     for number, line in enumerate(_read_lines(text, file), start=1):
         if not line.strip():
@@ -86,12 +86,12 @@ def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) ->
         try:
             value = json.loads(line)
         except (ValueError, RecursionError):
-            yield ParamRow(number, {}, ['expected a JSON object, such as {"year": 2012}'])
+            yield SweepParamRow(number, {}, ['expected a JSON object, such as {"year": 2012}'])
             continue
         if isinstance(value, dict):
-            yield ParamRow(number, value)
+            yield SweepParamRow(number, value)
         else:
-            yield ParamRow(
+            yield SweepParamRow(
                 number, {}, [f'expected a JSON object, such as {{"year": 2012}}, got {describe_value(value)}']
             )
 
@@ -99,7 +99,7 @@ def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) ->
 # CSV
 
 
-def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
+def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepParamRow]:
     """Read a CSV file whose header row names the parameters. An empty cell omits its parameter."""
     table = csv.reader(_read_lines(text, file), strict=True)
     names: list[str] = []
@@ -136,10 +136,10 @@ def _parse_csv_header(cells: list[str], location: str, specs: Mapping[str, Param
     return names
 
 
-def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, ParamSpec]) -> ParamRow:
+def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, ParamSpec]) -> SweepParamRow:
     if len(cells) != len(names):
-        return ParamRow(line, {}, [f"the row has {len(cells)} cells, but the header has {len(names)}"])
-    row = ParamRow(line, {})
+        return SweepParamRow(line, {}, [f"the row has {len(cells)} cells, but the header has {len(names)}"])
+    row = SweepParamRow(line, {})
     for name, cell in zip(names, cells, strict=True):
         if cell:
             try:
@@ -183,9 +183,9 @@ class ParameterSweep:
         """
         rows, batch_size = self._validate_rows()
         summary = _SweepSummary(as_json=as_json)
-        progress = _ProgressReporter(f"submitted {{:,}} of {rows:,} rows")
+        progress = _SweepProgressPrinter(f"submitted {{:,}} of {rows:,} rows")
         try:
-            with Client(on_busy=OverloadReporter()) as client:
+            with Client(on_busy=OverloadRetryPrinter()) as client:
                 for batch in self._build_batches(batch_size):
                     summary.add(client.submit_many(self.definition.definition, batch, owner=self.owner))
                     progress.report(summary.runs)
@@ -198,10 +198,10 @@ class ParameterSweep:
         """Validate all rows, and return their number and the maximum number of rows per request."""
         rows = invalid = 0
         max_cost = 1
-        progress = _ProgressReporter("checked {:,} rows")
+        progress = _SweepProgressPrinter("checked {:,} rows")
         for row in self._read_rows():
             rows += 1
-            budget = EvaluationBudget()
+            budget = TemplateCostBudget()
             if problems := row.problems or self._validate_params(row.params, budget):
                 invalid += 1
                 for problem in problems:
@@ -216,13 +216,13 @@ class ParameterSweep:
             raise InvalidRequestError(f"{self.file} has no rows, so there is nothing to submit")
         return rows, max(1, min(MAX_PAGE_SIZE, _MAX_BATCH_COST // max_cost))
 
-    def _read_rows(self) -> Iterator[ParamRow]:
+    def _read_rows(self) -> Iterator[SweepParamRow]:
         """Yield each row merged with the shared parameters. The row's own values take precedence."""
         for row in read_param_rows(self.file, self.definition.params):
             yield replace(row, params={**self.run.params, **row.params})
 
-    def _validate_params(self, params: Mapping[str, Json], budget: EvaluationBudget) -> list[str]:
-        facts = RunContext("0" * 16, self.owner, self.run.logical_time, self.run.priority)
+    def _validate_params(self, params: Mapping[str, Json], budget: TemplateCostBudget) -> list[str]:
+        facts = RunAttributes("0" * 16, self.owner, self.run.logical_time, self.run.priority)
         try:
             self.definition.plan(params, run=facts, eval_budget=budget)
         except InvalidWorkflowError as error:
@@ -248,7 +248,7 @@ class ParameterSweep:
         return f"{self.run.key or 'row'}-{hashlib.blake2b(text.encode(), digest_size=10).hexdigest()}"
 
 
-class _ProgressReporter:
+class _SweepProgressPrinter:
     """Prints the progress of a long operation at regular intervals."""
 
     def __init__(self, text: str) -> None:

@@ -7,12 +7,14 @@ import sys
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
-from warrener.worker.startup import SlotGroup, run_worker
+from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 
-async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:
+async def run(
+    settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
+) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     async with TransferRegistry(settings) as transfers:
         transfers.load("file")  # This reports mistakes in WARRENER_STAGE_ROOTS at startup.

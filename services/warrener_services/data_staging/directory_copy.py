@@ -21,14 +21,14 @@ import structlog
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.transfers.base import (
     RETRY_DELAYS_S,
-    DirectoryTransfer,
-    Manifest,
-    ManifestEntry,
+    DirectoryCapableTransfer,
+    DirectoryManifest,
+    DirectoryManifestEntry,
     TransferInterruptedError,
     TransferObserver,
     TransferredFile,
 )
-from warrener.transfers.directories import get_base_dir, join_location
+from warrener.transfers.directory_listing import get_base_dir, join_location
 from warrener.transfers.receiver import build_no_space_error
 
 log = structlog.get_logger(__name__)
@@ -38,9 +38,9 @@ MAX_CONCURRENT_FILES: Final = 8
 
 
 async def transfer_directory(
-    reader: DirectoryTransfer,
+    reader: DirectoryCapableTransfer,
     source: str,
-    writer: DirectoryTransfer,
+    writer: DirectoryCapableTransfer,
     to: str,
     *,
     owner: str,
@@ -82,7 +82,7 @@ def _ignore_expected_size(_size_bytes: int) -> None:
     """Do nothing. The expected size has already been reported by the first try."""
 
 
-async def _load_manifest(reader: DirectoryTransfer, source: str) -> Manifest:
+async def _load_manifest(reader: DirectoryCapableTransfer, source: str) -> DirectoryManifest:
     """Return the list of files that `source` matches. If the source is remote, its host adds their checksums."""
     manifest = await reader.build_manifest(source)
     if not reader.is_remote:
@@ -96,9 +96,9 @@ async def _load_manifest(reader: DirectoryTransfer, source: str) -> Manifest:
 class _DirectoryCopy:
     """Copies the files of a manifest to the directory `to`."""
 
-    reader: DirectoryTransfer
-    manifest: Manifest
-    writer: DirectoryTransfer
+    reader: DirectoryCapableTransfer
+    manifest: DirectoryManifest
+    writer: DirectoryCapableTransfer
     to: str
     owner: str
     observer: TransferObserver
@@ -136,7 +136,9 @@ class _DirectoryCopy:
         files = await _add_checksums(existing, (self.reader, self.manifest.directory))
         return {path: file for path, file in files.items() if file.sha256 == checksums[path]}
 
-    async def _find_staged_files(self, files: Sequence[ManifestEntry], staging_dir: str) -> dict[str, TransferredFile]:
+    async def _find_staged_files(
+        self, files: Sequence[DirectoryManifestEntry], staging_dir: str
+    ) -> dict[str, TransferredFile]:
         """Return the files that an interrupted transfer has already copied completely into the staging directory.
 
         A file counts as complete if it has the size and modification time of its source.
@@ -148,7 +150,9 @@ class _DirectoryCopy:
         complete = [file for file in files if (file.path, file.size_bytes, file.mtime_s) in existing]
         return await _add_checksums(complete, (self.writer, staging_dir), (self.reader, self.manifest.directory))
 
-    async def _stage_files(self, files: Sequence[ManifestEntry], staging_dir: str) -> dict[str, TransferredFile]:
+    async def _stage_files(
+        self, files: Sequence[DirectoryManifestEntry], staging_dir: str
+    ) -> dict[str, TransferredFile]:
         """Transfer files concurrently. The first failure cancels the other transfers and is raised."""
         staged: dict[str, TransferredFile] = {}
         remaining = iter(files)
@@ -175,7 +179,7 @@ class _DirectoryCopy:
 
 
 async def _add_checksums(
-    files: Sequence[ManifestEntry], *copies: tuple[DirectoryTransfer, str]
+    files: Sequence[DirectoryManifestEntry], *copies: tuple[DirectoryCapableTransfer, str]
 ) -> dict[str, TransferredFile]:
     """Return the files with their checksums, keyed by path.
 

@@ -19,36 +19,42 @@ from typing import Final, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.core.posix import normalize_path
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.sizes import format_size
-from warrener.core.validation import format_name, has_scheme
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.core.validation_messages import format_name, has_scheme
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.scheduling.progress import update_progress
-from warrener.transfers.base import DirectoryTransfer, SourceFile, Transfer, TransferredFile, WritableTransfer
-from warrener.transfers.directories import get_base_dir, join_location
+from warrener.scheduling.attempt_progress import update_progress
+from warrener.transfers.base import (
+    DirectoryCapableTransfer,
+    Transfer,
+    TransferredFile,
+    TransferSourceFile,
+    WritableTransfer,
+)
+from warrener.transfers.confined_paths import open_source
+from warrener.transfers.directory_listing import get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
-from warrener.transfers.paths import open_source
-from warrener.worker.executor import Assignment
-from warrener.workflow.planning.map_items import ReadItemsSpec, read_item_page
-from warrener.workflow.spec.kinds import StageItemSpec, StageSpec
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflow.planning.map_items import ReadItemFileSpec, read_item_page
+from warrener.workflow.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
-from warrener_services.data_staging.transfers.file import RunDirectory
+from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 
 
-class StageProgressTracker:
+class StagingProgressTracker:
     """Counts the bytes that a stage task has transferred, and reports them as the task's progress.
 
     A fraction is reported only once the size of every item is known.
     """
 
-    def __init__(self, assignment: Assignment, items: int) -> None:
+    def __init__(self, assignment: AssignedAttempt, items: int) -> None:
         self._assignment = assignment
         self._unsized_items = items
         self._total_bytes = self._transferred_bytes = 0
@@ -59,13 +65,13 @@ class StageProgressTracker:
         self._unsized_items -= 1
         self._total_bytes += size_bytes
 
-    def observe_single_file(self, source: SourceFile) -> SourceFile:
+    def observe_single_file(self, source: TransferSourceFile) -> TransferSourceFile:
         """Add a file's size to the expected total, and wrap the file so that the bytes read from it are counted."""
         if source.size_bytes is not None:
             self.expect(source.size_bytes)
         return self.observe(source)
 
-    def observe(self, source: SourceFile) -> SourceFile:
+    def observe(self, source: TransferSourceFile) -> TransferSourceFile:
         """Wrap a source so that the bytes that are read from it are counted."""
 
         async def read(start: int) -> AsyncIterator[bytes]:
@@ -100,7 +106,7 @@ MAX_CONCURRENT_ITEMS = 4
 """The maximum number of items of one task that are transferred concurrently."""
 
 
-class _Copy(NamedTuple):
+class _StageItemTransfer(NamedTuple):
     """One file or directory that a stage task copies, with the transfer plug-ins that read and write it."""
 
     item: StageItemSpec
@@ -137,14 +143,14 @@ class StageExecutor:
             return await check_url_sensor(self._http, request.location)
         return await check_file_sensor(self._transfers, request)
 
-    async def execute(self, assignment: Assignment) -> Json:
+    async def execute(self, assignment: AssignedAttempt) -> Json:
         site, dispatch = assignment.site, assignment.dispatch
         assignment.failure_note = site.get_removal_hint(dispatch.run)
         directory = site.get_run_dir(dispatch.run, dispatch.project)
-        run = RunDirectory(site, directory)
+        run = RunDirectoryTransfer(site, directory)
         if "read" in dispatch.body:
-            return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemsSpec), run)
-        items = assignment.parse_spec(StageSpec).items
+            return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemFileSpec), run)
+        items = assignment.parse_spec(StageTaskSpec).items
         copies = [self._plan_copy(item, run) for item in items]
         destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
         _check_distinct(items, destinations)
@@ -159,22 +165,22 @@ class StageExecutor:
             directory,
         )
 
-    def _plan_copy(self, item: StageItemSpec, run: RunDirectory) -> _Copy:
+    def _plan_copy(self, item: StageItemSpec, run: RunDirectoryTransfer) -> _StageItemTransfer:
         reader, writer = (
             self._transfers.get_for_url(location).for_run(run.directory) if has_scheme(location) else run
             for location in (item.source, item.to)
         )
         assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
-        return _Copy(item, reader, writer)
+        return _StageItemTransfer(item, reader, writer)
 
     async def _copy_all(
-        self, copies: Sequence[_Copy], run: RunDirectory, assignment: Assignment
+        self, copies: Sequence[_StageItemTransfer], run: RunDirectoryTransfer, assignment: AssignedAttempt
     ) -> Sequence[Sequence[TransferredFile]]:
         """Copy all items concurrently. The first failure cancels the other copies and is raised."""
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_ITEMS)
-        progress = StageProgressTracker(assignment, len(copies))
+        progress = StagingProgressTracker(assignment, len(copies))
 
-        async def copy_item(copy: _Copy) -> Sequence[TransferredFile]:
+        async def copy_item(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
             async with semaphore:
                 if copy.item.is_directory:
                     files = await _copy_directory(copy, run, progress)
@@ -192,7 +198,7 @@ class StageExecutor:
         return [task.result() for task in tasks]
 
     async def _copy_file(
-        self, copy: _Copy, run: RunDirectory, site: SiteLayout, progress: StageProgressTracker
+        self, copy: _StageItemTransfer, run: RunDirectoryTransfer, site: SiteLayout, progress: StagingProgressTracker
     ) -> TransferredFile:
         (item, reader, writer), cache_bytes = copy, self._settings.input_cache_size
         if cache_bytes is not None and item.sha256 is not None and item.is_incoming and reader.is_remote:
@@ -204,10 +210,12 @@ class StageExecutor:
             return await writer.store(progress.observe_single_file(expected), item.to)
 
 
-async def _copy_directory(copy: _Copy, run: RunDirectory, progress: StageProgressTracker) -> Sequence[TransferredFile]:
+async def _copy_directory(
+    copy: _StageItemTransfer, run: RunDirectoryTransfer, progress: StagingProgressTracker
+) -> Sequence[TransferredFile]:
     item, reader, writer = copy
-    assert isinstance(reader, DirectoryTransfer)
-    assert isinstance(writer, DirectoryTransfer)
+    assert isinstance(reader, DirectoryCapableTransfer)
+    assert isinstance(writer, DirectoryCapableTransfer)
     return await transfer_directory(
         reader,
         item.source,
@@ -219,7 +227,7 @@ async def _copy_directory(copy: _Copy, run: RunDirectory, progress: StageProgres
     )
 
 
-def _read_items_page(spec: ReadItemsSpec, run: RunDirectory) -> Json:
+def _read_items_page(spec: ReadItemFileSpec, run: RunDirectoryTransfer) -> Json:
     """Read the next batch of items for a `for_each` task from the file that lists them."""
     try:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
@@ -319,7 +327,7 @@ async def check_file_sensor(transfers: TransferRegistry, check: SensorCheck) -> 
     if check.done_marker and await transfer.stat(directory + check.done_marker) is None:
         return SensorResult(state="absent", message=f"the done marker {check.done_marker} is missing")
     size_bytes = status.size_bytes
-    if status.is_directory and isinstance(transfer, DirectoryTransfer):
+    if status.is_directory and isinstance(transfer, DirectoryCapableTransfer):
         size_bytes = sum(file.size_bytes for file in (await transfer.build_manifest(directory)).files)
     return SensorResult(
         state="present",

@@ -23,12 +23,12 @@ from dataclasses import replace
 from typing import Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.fs.cache import LOW_WATERMARK, evict_files
+from warrener.fs.cache_eviction import LOW_WATERMARK, evict_files
 from warrener.fs.safe_io import close_on_fork, open_directory, open_for_append
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.base import SourceFile, Transfer, TransferObserver, TransferredFile
-from warrener.transfers.paths import ConfinedPath
+from warrener.transfers.base import Transfer, TransferObserver, TransferredFile, TransferSourceFile
+from warrener.transfers.confined_paths import ConfinedPath
 from warrener.transfers.receiver import receive_file
 from warrener_services.data_staging.transfers.file import compute_sha256, open_local_source
 
@@ -66,7 +66,7 @@ class InputCache:
             f"cannot stage {source} to {to}: a job modified the cached file {cached} during the transfer",
         )
 
-    def _free_space_for(self, file: SourceFile) -> bool:
+    def _free_space_for(self, file: TransferSourceFile) -> bool:
         """Evict files to make space for a new one, and return whether it can be cached."""
         if file.size_bytes is None or file.size_bytes > self._max_bytes * LOW_WATERMARK:
             return False
@@ -98,7 +98,7 @@ def _try_lock(lock: int) -> bool:
 
 
 async def _copy_from_cache(
-    cached: ConfinedPath, source: SourceFile, to: ConfinedPath, observer: TransferObserver
+    cached: ConfinedPath, source: TransferSourceFile, to: ConfinedPath, observer: TransferObserver
 ) -> TransferredFile | None:
     """Copy a cached file into a run directory. Returns `None` if it is not cached or a job has modified it."""
     if not await run_in_thread(os.path.lexists, cached.path):

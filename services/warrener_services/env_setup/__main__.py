@@ -7,13 +7,15 @@ import sys
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
-from warrener.worker.startup import SlotGroup, run_worker
-from warrener_services.env_setup.executor import EnvExecutor
+from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 
 
-async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:
+async def run(
+    settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
+) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
-    await run_worker(settings, broker, EnvExecutor(settings), slot_group=slot_group)
+    await run_worker(settings, broker, EnvironmentTaskExecutor(settings), slot_group=slot_group)
 
 
 if __name__ == "__main__":

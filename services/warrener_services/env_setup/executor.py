@@ -8,17 +8,17 @@ import time
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
 from warrener.scheduling.placement.resources import get_cache_keys
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import register_environment
 from warrener.worker.startup import get_site
-from warrener.workflow.spec.kinds import EnvSpec
+from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec
 from warrener_services.env_setup.store import EnvironmentStore
 
 
-class EnvExecutor:
+class EnvironmentTaskExecutor:
     """Executes the tasks that build software environments, using the builder for the requested package manager."""
 
     kind = TaskKind.ENV
@@ -28,8 +28,8 @@ class EnvExecutor:
         self._store = EnvironmentStore(get_site(settings).environments_dir)
         self._builders: dict[str, EnvironmentBuilder] = {}
 
-    async def execute(self, assignment: Assignment) -> Json:
-        spec, started_s = assignment.parse_spec(EnvSpec), time.monotonic()
+    async def execute(self, assignment: AssignedAttempt) -> Json:
+        spec, started_s = assignment.parse_spec(EnvironmentTaskSpec), time.monotonic()
         request = EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python)
         built = await self._store.get_or_build(
             self._get_builder(spec.manager), request, log=assignment.log, run=assignment.dispatch.run

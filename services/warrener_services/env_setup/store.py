@@ -20,9 +20,15 @@ from typing import Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
-from warrener.environments.base import BuildContext, BuildLogCallback, BuildPlan, EnvironmentBuilder, EnvironmentRequest
+from warrener.environments.base import (
+    BuildLogCallback,
+    EnvironmentBuildContext,
+    EnvironmentBuilder,
+    EnvironmentBuildPlan,
+    EnvironmentRequest,
+)
 from warrener.environments.lifecycle import (
-    IntegrityChecker,
+    EnvironmentIntegrityChecker,
     hold_build_lock,
     is_complete,
     is_damaged,
@@ -56,7 +62,7 @@ class EnvironmentStore:
 
     def __init__(self, envs_dir: Path) -> None:
         self._envs_dir = envs_dir
-        self._integrity_checker = IntegrityChecker()
+        self._integrity_checker = EnvironmentIntegrityChecker()
 
     async def get_or_build(
         self,
@@ -90,7 +96,7 @@ class EnvironmentStore:
         return BuiltEnvironment(directory, digest, python, site_packages, bool(reused))
 
     async def _reuse_or_build(
-        self, plan: BuildPlan, digest: str, directory: Path, log: BuildLogCallback, run: RunId | None
+        self, plan: EnvironmentBuildPlan, digest: str, directory: Path, log: BuildLogCallback, run: RunId | None
     ) -> bool | None:
         """Reuse the environment in a directory, or build it.
 
@@ -112,7 +118,7 @@ class EnvironmentStore:
         return reused
 
     async def _build_with_lock(
-        self, plan: BuildPlan, digest: str, directory: Path, log: BuildLogCallback, new_run: RunId | None
+        self, plan: EnvironmentBuildPlan, digest: str, directory: Path, log: BuildLogCallback, new_run: RunId | None
     ) -> bool | None:
         """Build the environment, unless another task built it while this one waited for the lock.
 
@@ -136,7 +142,7 @@ class EnvironmentStore:
             await run_in_thread(remove_environment, directory)
             try:
                 await run_in_thread(directory.mkdir)
-                await plan.install(_LockedBuild(directory, log, lock_fd))
+                await plan.install(_LockedEnvironmentBuild(directory, log, lock_fd))
                 await run_in_thread(publish, directory, digest)
             except BaseException:
                 await run_in_thread(remove_environment, directory)
@@ -162,7 +168,7 @@ def compute_digest(request: EnvironmentRequest, platform: str) -> str:
     return hashlib.sha256(json.dumps(fields, sort_keys=True).encode()).hexdigest()
 
 
-def _is_runnable(plan: BuildPlan, digest: str, directory: Path) -> bool:
+def _is_runnable(plan: EnvironmentBuildPlan, digest: str, directory: Path) -> bool:
     """Return whether an environment is complete and its interpreter, often a symlink to the host's, still exists."""
     return is_complete(directory, digest) and (plan.python is None or os.access(directory / plan.python, os.X_OK))
 
@@ -177,7 +183,7 @@ def _iter_candidate_dirs(envs_dir: Path, digest: str) -> Iterator[Path]:
         yield envs_dir / hashlib.sha256(f"{digest} {number}".encode()).hexdigest()[:32]
 
 
-class _LockedBuild(BuildContext):
+class _LockedEnvironmentBuild(EnvironmentBuildContext):
     """Runs the commands that build an environment, while the lock on the environment's directory is held."""
 
     def __init__(self, directory: Path, log: BuildLogCallback, lock_fd: int) -> None:

@@ -14,15 +14,15 @@ from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.ids import new_token
 from warrener.db.store import open_store
+from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
-from warrener.runtime.watchdog import monitor_service
+from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
-from warrener_services.gateway.middleware.connections import open_listen_socket
-from warrener_services.gateway.registries import MemberRegistry
+from warrener_services.gateway.middleware.connection_limits import open_listen_socket
 from warrener_services.gateway.service import serve
-from warrener_services.gateway.submissions.writer import BacklogLimiter
+from warrener_services.gateway.submissions.writer import RunBacklogLimiter
 
 log = structlog.get_logger(__name__)
 
@@ -38,7 +38,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             open_store(settings.store_url) as store,
             use_or_open_broker(broker, settings.broker, name=name) as connection,
         ):
-            members = MemberRegistry(lambda: get_effective_settings(settings).max_workers)
+            members = GossipMemberRegistry(lambda: get_effective_settings(settings).max_workers)
             clock = DatabaseSyncedClock(SystemClock(), store.now)
             gateway = GatewayContext(
                 store,
@@ -47,7 +47,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
                 rng,
                 name,
                 members=members,
-                backlog=BacklogLimiter(lambda: get_effective_settings(settings).backlog),
+                backlog=RunBacklogLimiter(lambda: get_effective_settings(settings).backlog),
                 apply_config=lambda values: apply_dynamic_config(settings, values),
                 secrets=settings.secrets_dir,
                 hosts=settings.stage_hosts,

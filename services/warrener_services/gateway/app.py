@@ -36,9 +36,7 @@ from warrener.core.errors import (
     WarrenerError,
 )
 from warrener.plugins import PluginError, PluginGroup
-from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.admission_control import RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_guard import (
     AsgiApp,
@@ -48,12 +46,14 @@ from warrener_services.gateway.middleware.request_guard import (
     Send,
     is_submission,
 )
+from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.request_errors import MalformedRequestError, build_request_error
 from warrener_services.gateway.routes import (
     admin_files,
     alerts,
     cache,
     circuits,
+    cluster_status,
     code_packages,
     config,
     datasets,
@@ -61,19 +61,19 @@ from warrener_services.gateway.routes import (
     email_addresses,
     events,
     limits,
-    revisions,
     run_commands,
+    run_revisions,
     runs,
     schedules,
     subscriptions,
     suspensions,
-    system,
     tasks,
 )
 from warrener_services.gateway.routes.alerts import ListAlertsRequest
 from warrener_services.gateway.routes.dependencies import get_caller
 from warrener_services.gateway.routes.runs import ListRunsRequest
 from warrener_services.gateway.routes.tasks import ListTasksRequest
+from warrener_services.gateway.submission_admission import accept_submission
 
 log = structlog.get_logger(__name__)
 
@@ -140,7 +140,7 @@ class _GatewayApp(FastAPI):
         return cast("dict[str, Any]", self.openapi_schema)
 
 
-def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejections: RejectionLogger) -> AsgiApp:
+def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejections: RejectedRequestLogger) -> AsgiApp:
     """Create the ASGI application, wrapped in the request guard middleware."""
     app = _GatewayApp(
         title="Warrener",
@@ -159,11 +159,11 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
     modules = (
         runs,
         run_commands,
-        revisions,
+        run_revisions,
         tasks,
         dead_letters,
         alerts,
-        system,
+        cluster_status,
         suspensions,
         limits,
         config,
@@ -179,7 +179,7 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
     )
     for module in modules:
         app.include_router(module.router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
-    app.include_router(system.health_router)
+    app.include_router(cluster_status.health_router)
     # The public routers include the prefix, because the request guard matches their routes against the full path.
     app.include_router(events.public_router)
     app.include_router(code_packages.public_router)

@@ -13,7 +13,7 @@ from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest, Backfi
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.ids import new_token
 from warrener.core.timezones import SECOND, format_timestamp, parse_datetime
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import BACKFILL_CLASS, BackfillDesiredState, BackfillRow
 from warrener.scheduling.timetables.schedule import EPSILON, Schedule

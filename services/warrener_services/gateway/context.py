@@ -25,21 +25,25 @@ from warrener.db.rows.configuration import get_setting_values
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.events.journal import EventJournal, open_journal
 from warrener.messages.base import encode
-from warrener.messages.control import WakeupMessage
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.db_startup import migrate_when_available
-from warrener.workflow.planning.submission import RunQuotaTracker
-from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
-from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets, load_active_targets
+from warrener.workflow.planning.run_admission import RunQuotaTracker
+from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
+from warrener_services.gateway.cluster_status import (
+    AutoscalerPoolRegistry,
+    GossipMemberRegistry,
+    SchedulerDemandRegistry,
+)
 from warrener_services.gateway.explain.placement import PlacementExplainer
-from warrener_services.gateway.long_polling import RunWatcherRegistry
-from warrener_services.gateway.registries import DemandRegistry, MemberRegistry, PoolRegistry
-from warrener_services.gateway.submissions.validation import AdminFiles
-from warrener_services.gateway.submissions.writer import BacklogLimiter, SubmissionWriter
+from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
+from warrener_services.gateway.submissions.validation import TargetsAndPolicy
+from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
 
 
 @dataclass(slots=True)
-class SourceRateLimit:
+class EventSourceRateLimit:
     """The rate-limiting state for the incoming events of one event source.
 
     The lock allows each source only one write at a time, so that it cannot crowd out other sources.
@@ -58,7 +62,7 @@ class EventStreamState:
     `changed` is set when sources or subscriptions change. `listeners` counts the requests that are waiting for events.
     """
 
-    source_limits: dict[str, SourceRateLimit] = field(default_factory=lambda: defaultdict(SourceRateLimit))
+    source_limits: dict[str, EventSourceRateLimit] = field(default_factory=lambda: defaultdict(EventSourceRateLimit))
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     listeners: int = 0
     closed: bool = False
@@ -89,12 +93,12 @@ class GatewayContext:
     clock: DatabaseSyncedClock
     rng: Random
     name: str
-    members: MemberRegistry = field(default_factory=MemberRegistry)
-    demands: DemandRegistry = field(default_factory=DemandRegistry)
-    pools: PoolRegistry = field(default_factory=PoolRegistry)
-    run_watchers: RunWatcherRegistry = field(default_factory=RunWatcherRegistry)
-    backlog: BacklogLimiter = field(
-        default_factory=lambda: BacklogLimiter(lambda: Settings.model_fields["backlog"].default)
+    members: GossipMemberRegistry = field(default_factory=GossipMemberRegistry)
+    demands: SchedulerDemandRegistry = field(default_factory=SchedulerDemandRegistry)
+    pools: AutoscalerPoolRegistry = field(default_factory=AutoscalerPoolRegistry)
+    run_watchers: RunChangeWaiterRegistry = field(default_factory=RunChangeWaiterRegistry)
+    backlog: RunBacklogLimiter = field(
+        default_factory=lambda: RunBacklogLimiter(lambda: Settings.model_fields["backlog"].default)
     )
     shards: int | None = None
     """The installation's number of shards, or `None` until the database has been reached."""
@@ -109,10 +113,10 @@ class GatewayContext:
     """The cached broker error. Health is cached because any client can request it at any rate."""
     package_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Ensures that only one code package is validated at a time, because validation loads it into memory."""
-    _targets_cache: TtlCache[ActiveTargets] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
-    _known_targets: ActiveTargets = NO_ACTIVE_TARGETS
+    _targets_cache: TtlCache[ActiveTargetsConfig] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
+    _known_targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
-    _scheduling: ActivePolicy = field(default_factory=ActivePolicy)
+    _scheduling: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
     secrets: Path = Path("/nonexistent")
     """The directory with the secrets that sign and verify webhooks."""
     hosts: Sequence[str] = ()
@@ -149,14 +153,14 @@ class GatewayContext:
         rows = await self.store.read(lambda tx: tx.configuration.list_all())
         self.apply_config(get_setting_values(rows))
 
-    async def get_admin_files(self) -> AdminFiles:
+    async def get_admin_files(self) -> TargetsAndPolicy:
         """Return the targets file and the scheduling policy, cached for up to one second.
 
         If a file cannot be read, its last known version is used. This is safe because the schedulers check each run
         again.
         """
 
-        async def load() -> ActiveTargets:
+        async def load() -> ActiveTargetsConfig:
             known = self._known_targets
             try:
                 self._scheduling = await self.read(lambda tx: load_active_policy(tx, self._scheduling))
@@ -169,7 +173,7 @@ class GatewayContext:
                 )
             return self._known_targets
 
-        return AdminFiles((await self._targets_cache(load)).config, self._scheduling.policy)
+        return TargetsAndPolicy((await self._targets_cache(load)).config, self._scheduling.policy)
 
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""
@@ -205,7 +209,7 @@ class GatewayContext:
         self.wake({EVENT_PROCESSOR_SHARD})
         return result
 
-    async def publish_control(self, topic: str, body: WakeupMessage | HeartbeatRequest) -> None:
+    async def publish_control(self, topic: str, body: SchedulerWakeupMessage | HeartbeatRequest) -> None:
         """Publish a control message that may be lost. Raise `BrokerUnavailableError` if the broker is unavailable."""
         message_id = new_token(self.rng)
         await self.broker.publish(
@@ -226,7 +230,7 @@ class GatewayContext:
             await self._wake_requested.wait()
             self._wake_requested.clear()
             shards, self._shards_to_wake = sorted(self._shards_to_wake), set()
-            wakeup = WakeupMessage(shards=shards, event_processor=self._wake_event_processor)
+            wakeup = SchedulerWakeupMessage(shards=shards, event_processor=self._wake_event_processor)
             self._wake_event_processor = False
             try:
                 async with asyncio.timeout(_WAKE_TIMEOUT_S):

@@ -17,13 +17,13 @@ from typing import Any
 from warrener.api.runs import SubmittedRun
 from warrener.api.schedules import (
     BackfillView,
-    CompactedDayView,
+    DailyOccurrenceCountsView,
     DeployRequest,
     DeployResponse,
-    OccurrencePage,
-    OccurrenceView,
+    ScheduleOccurrencePage,
+    ScheduleOccurrenceView,
     ScheduleView,
-    TriggerRequest,
+    TriggerRunRequest,
     UpcomingOccurrenceView,
     WorkflowVersionView,
 )
@@ -33,27 +33,27 @@ from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import get_timezone
-from warrener.core.validation import find_non_json, format_name, format_problems, suggest_name
+from warrener.core.validation_messages import find_non_json, format_name, format_problems, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import (
     SCHEDULE_ORIGIN,
     BackfillRow,
-    DeploymentRow,
-    OccurrenceRow,
-    OccurrenceState,
+    ScheduleOccurrenceRow,
+    ScheduleOccurrenceState,
     ScheduleRow,
+    WorkflowDeploymentRow,
     build_schedule_name,
     get_schedule_shard,
     new_occurrence,
 )
-from warrener.events.graph import find_loops, find_misspelled_datasets, get_workflow_links, link_workflow
 from warrener.events.journal import EventJournal
+from warrener.events.workflow_links import find_loops, find_misspelled_datasets, get_workflow_links, link_workflow
 from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflow.loader import load_workflow, parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.spec.schedule import (
     has_same_times,
     iter_schedule_warnings,
@@ -64,8 +64,10 @@ from warrener.workflow.spec.schedule import (
 )
 from warrener.workflow.targets_config import diff_configs
 from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
-from warrener.workflow.templates.filters import EvaluationBudget
-from warrener_services.gateway.admission import (
+from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.submission_admission import (
     admit_submission,
     check_code_package,
     check_notify_address,
@@ -73,8 +75,6 @@ from warrener_services.gateway.admission import (
     find_unplaceable_tasks,
     validate_submission,
 )
-from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_SUGGESTION_CANDIDATES = 300
@@ -111,7 +111,7 @@ def get_scheduled_deployment(tx: Transaction, name: str) -> ScheduleRow:
     return row
 
 
-def load_deployed_definition(tx: Transaction, deployed: DeploymentRow) -> Json:
+def load_deployed_definition(tx: Transaction, deployed: WorkflowDeploymentRow) -> Json:
     """Return the definition of a deployed version, or `None` if that version removed the workflow."""
     text = deployed.digest and tx.runs.get_definition(deployed.digest)
     return json.loads(text) if text else None
@@ -124,7 +124,7 @@ def request_schedule_refresh(tx: Transaction, row: ScheduleRow) -> None:
 
 async def validate_scheduled_run(
     gateway: GatewayContext,
-    deployed: DeploymentRow,
+    deployed: WorkflowDeploymentRow,
     definition: Json,
     logical_time: datetime,
     **extra: Any,
@@ -139,7 +139,7 @@ async def validate_scheduled_run(
     return await find_unplaceable_tasks(gateway, submission)
 
 
-async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRequest) -> SubmittedRun:
+async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRunRequest) -> SubmittedRun:
     """Start a run of a deployed workflow, with the current time as its logical time.
 
     The run is recorded in the schedule's history in the same transaction. It waits if the schedule's `overlap` policy
@@ -159,13 +159,13 @@ async def trigger_run(gateway: GatewayContext, name: str, request: TriggerReques
         run.waits_for = "origin"
     zone = get_timezone("UTC") if schedule is None else schedule.zone
     occurrence = new_occurrence(deployed, logical_time, zone, now, origin_type="manual", origin=run.id)
-    occurrence = occurrence._replace(state=OccurrenceState.STARTED, run=run.id, detail=f"by {request.by}")
+    occurrence = occurrence._replace(state=ScheduleOccurrenceState.STARTED, run=run.id, detail=f"by {request.by}")
     return (await admit_submission(gateway, replace(submission, occurrences=[occurrence]))).runs[0]
 
 
 async def _validate_run(
     gateway: GatewayContext,
-    deployed: DeploymentRow,
+    deployed: WorkflowDeploymentRow,
     logical_time: datetime,
     params: Mapping[str, Json],
     **extra: Any,
@@ -175,7 +175,7 @@ async def _validate_run(
         {}
         if rule is None
         else await asyncio.to_thread(
-            lambda: render_schedule_params(load_schedule(rule), logical_time, EvaluationBudget())
+            lambda: render_schedule_params(load_schedule(rule), logical_time, TemplateCostBudget())
         )
     )
     run = {"owner": deployed.owner, "logical_time": logical_time.isoformat()}
@@ -247,7 +247,7 @@ def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> Back
     )
 
 
-def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: int) -> OccurrencePage:
+def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: int) -> ScheduleOccurrencePage:
     """Build one page of a schedule's history: individual occurrences, and daily counts for older ones.
 
     Both lists are cut off at the same time, from which the next page continues.
@@ -260,14 +260,14 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
         days = [item for item in days if item.day >= last]
     runs = tx.runs.load([item.run for item in occurrences if item.run is not None])
 
-    def view(occurrence: OccurrenceRow) -> OccurrenceView:
+    def view(occurrence: ScheduleOccurrenceRow) -> ScheduleOccurrenceView:
         backfill = occurrence.origin if occurrence.origin_type == "backfill" else None
         state = runs[occurrence.run].state if occurrence.run in runs else occurrence.run_state
-        return OccurrenceView.from_row(occurrence, backfill=backfill, run_state=state)
+        return ScheduleOccurrenceView.from_row(occurrence, backfill=backfill, run_state=state)
 
-    return OccurrencePage(
+    return ScheduleOccurrencePage(
         occurrences=build_views(occurrences, view),
-        compacted=build_views(days, CompactedDayView.from_row),
+        compacted=build_views(days, DailyOccurrenceCountsView.from_row),
         next=last,
     )
 
@@ -338,7 +338,7 @@ def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
     tx.schedules.set_paused(name, None, "")
     row = get_deployment(tx, name)
     if (old := row.deployed).digest is not None:
-        row.deployed = DeploymentRow(name, old.version + 1, None, None, now, old.owner, by, now)
+        row.deployed = WorkflowDeploymentRow(name, old.version + 1, None, None, now, old.owner, by, now)
         tx.schedules.deploy(row.deployed, row.shard)
         link_workflow(journal, row.deployed, None)
         for backfill in tx.schedules.list_open_backfills([name]):
@@ -364,20 +364,20 @@ def _parse_definition(workflow: dict[str, Json] | str) -> WorkflowDefinition:
 
 
 def _build_next_version(
-    old: DeploymentRow | None, name: str, definition: WorkflowDefinition, request: DeployRequest, now: datetime
-) -> DeploymentRow:
+    old: WorkflowDeploymentRow | None, name: str, definition: WorkflowDefinition, request: DeployRequest, now: datetime
+) -> WorkflowDeploymentRow:
     rule = serialize_schedule(definition.definition)
     if old is None:
         owner = request.by if "by" in request.model_fields_set and is_valid_name(request.by) else "local"
-        return DeploymentRow(name, 1, definition.digest, rule, now, request.owner or owner, request.by, now)
+        return WorkflowDeploymentRow(name, 1, definition.digest, rule, now, request.owner or owner, request.by, now)
     since = old.since if has_same_times(old.rule, rule) else now
-    return DeploymentRow(
+    return WorkflowDeploymentRow(
         name, old.version + 1, definition.digest, rule, since, request.owner or old.owner, request.by, now
     )
 
 
 async def _validate_next_run(
-    gateway: GatewayContext, version: DeploymentRow, definition: WorkflowDefinition
+    gateway: GatewayContext, version: WorkflowDeploymentRow, definition: WorkflowDefinition
 ) -> list[str]:
     """Validate the next scheduled run, so that errors surface now rather than when it is due. Return any warnings."""
     if version.rule is None:
@@ -393,7 +393,7 @@ async def _validate_next_run(
 
 
 def _describe_changes(
-    tx: Transaction, old: ScheduleRow | None, version: DeploymentRow, definition: WorkflowDefinition
+    tx: Transaction, old: ScheduleRow | None, version: WorkflowDeploymentRow, definition: WorkflowDefinition
 ) -> list[str]:
     if old is None or (before := load_deployed_definition(tx, old.deployed)) is None:
         return [f"+ workflow: {definition.name}"]

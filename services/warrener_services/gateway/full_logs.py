@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import datetime
 
 from warrener.api.tasks import FullLogChunkView, FullLogPageView
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import BrokerUnavailableError, ConflictError, InvalidMessageError, NotFoundError
 from warrener.core.ids import AttemptRef, TaskRef, WorkerName, new_token
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.messages.base import decode
 from warrener.messages.reports import FullLogPage, FullLogRequest
@@ -83,5 +83,5 @@ async def _request_page(gateway: GatewayContext, worker: WorkerName, ref: Attemp
         return None
 
 
-def _decode_page(reply: Delivery) -> FullLogPage:
+def _decode_page(reply: BrokerDelivery) -> FullLogPage:
     return decode(reply.kind, reply.body, FullLogPage)

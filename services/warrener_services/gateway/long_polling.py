@@ -11,17 +11,17 @@ FALLBACK_POLL_S = 1.0
 """How long a watcher waits for an event before it polls the database. Events can be lost, or the broker be down."""
 
 
-class RunWatcherRegistry:
+class RunChangeWaiterRegistry:
     """Tracks the requests that are waiting for changes to each run."""
 
     def __init__(self) -> None:
-        self._watchers: dict[str, set[RunWatcher]] = defaultdict(set)
+        self._watchers: dict[str, set[RunChangeWaiter]] = defaultdict(set)
         self.closed = False
 
     @contextmanager
-    def watch(self, *runs: str) -> Iterator[RunWatcher]:
+    def watch(self, *runs: str) -> Iterator[RunChangeWaiter]:
         """Yield a watcher that is notified of every change to these runs for the duration of the context."""
-        watcher = RunWatcher()
+        watcher = RunChangeWaiter()
         for run in runs:
             self._watchers[run].add(watcher)
         try:
@@ -43,7 +43,7 @@ class RunWatcherRegistry:
         self.notify(list(self._watchers))
 
 
-class RunWatcher:
+class RunChangeWaiter:
     """Lets one long-polling HTTP request wait until any of the runs that it watches changes."""
 
     def __init__(self) -> None:

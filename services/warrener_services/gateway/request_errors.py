@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.validation import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
+from warrener.core.validation_messages import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
 
 
 class MalformedRequestError(InvalidRequestError):

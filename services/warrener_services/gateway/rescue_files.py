@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
-from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.task_states import TaskState
-from warrener.core.validation import format_name, has_scheme
-from warrener.scheduling.graph import build_successor_lists, find_downstream
+from warrener.core.validation_messages import format_name, has_scheme
+from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.scheduling.joins import ON_EACH, ON_STARTED
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
@@ -245,7 +245,7 @@ def _pop_reachable(n: int, edges: Sequence[Sequence[int]], candidates: set[int])
         yield from found
 
 
-class _FileAccess(NamedTuple):
+class _RunDirectoryAccess(NamedTuple):
     """How a task uses its run's directory. `shares` marks a job that runs there without declaring any files."""
 
     reads: bool = False
@@ -253,14 +253,14 @@ class _FileAccess(NamedTuple):
     shares: bool = False
 
 
-def _get_file_access(task: TaskPlan) -> _FileAccess:
+def _get_file_access(task: TaskPlan) -> _RunDirectoryAccess:
     spec = task.spec["template"] if task.is_unresolved else task.spec
     if task.kind is TaskKind.JOB:
         reads, writes = bool(spec.get("inputs")), bool(spec.get("outputs"))
-        return _FileAccess(reads, writes, shares=not (reads or writes))
+        return _RunDirectoryAccess(reads, writes, shares=not (reads or writes))
     if task.kind is TaskKind.STAGE:
-        return _FileAccess(reads=_is_local(spec["items"], "from"), writes=_is_local(spec["items"], "to"))
-    return _FileAccess()
+        return _RunDirectoryAccess(reads=_is_local(spec["items"], "from"), writes=_is_local(spec["items"], "to"))
+    return _RunDirectoryAccess()
 
 
 def _is_local(items: Json, side: str) -> bool:

@@ -17,8 +17,8 @@ from warrener.core.errors import ConflictError, UnavailableError
 from warrener.core.ids import RunId, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import TICKET_FIELD, CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import TICKET_FIELD, CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener_services.gateway.context import GatewayContext
@@ -56,7 +56,7 @@ async def submit_run_command(
 
     def write(tx: Transaction) -> tuple[RunRow, RunView, bool]:
         run = prepare(tx)
-        tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run.id, action, *command_fields)])))
+        tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run.id, action, *command_fields)])))
         return (
             run,
             _build_view(tx, run),

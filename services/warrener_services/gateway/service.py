@@ -16,7 +16,7 @@ from typing import Any, cast
 import structlog
 import uvicorn
 
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.core.errors import UnavailableError
 from warrener.core.json_utils import parse_json_object
@@ -24,18 +24,18 @@ from warrener.db.base import Transaction
 from warrener.events.journal import MAX_SUBSCRIPTIONS
 from warrener.events.topics import get_display_name
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
-from warrener.messages.events import EventBatch
+from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries
-from warrener.runtime.supervision import run_with_restarts
 from warrener.workflow.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.ingestion import consume_source
 from warrener_services.gateway.events.subscriptions import push_forever
-from warrener_services.gateway.middleware.admission_control import MAX_CONNECTIONS
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
-from warrener_services.gateway.middleware.connections import ConnectionTracker
+from warrener_services.gateway.middleware.connection_limits import HttpConnectionTracker
+from warrener_services.gateway.middleware.request_limits import MAX_CONNECTIONS
 
 log = structlog.get_logger(__name__)
 
@@ -47,8 +47,8 @@ async def serve(
     gateway: GatewayContext, sock: socket.socket, *, tokens: TokenAuthenticator, shards: int, stop_timeout: timedelta
 ) -> None:
     """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
-    connections = ConnectionTracker(tokens)
-    server = _Server(_build_server_config(gateway, connections, stop_timeout))
+    connections = HttpConnectionTracker(tokens)
+    server = _UvicornServer(_build_server_config(gateway, connections, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(connections.enforce_timeouts())
         tasks.create_task(gateway.submission_writer.run())
@@ -60,7 +60,7 @@ async def serve(
         await _serve_until_cancelled(gateway, server, sock)
 
 
-async def _serve_until_cancelled(gateway: GatewayContext, server: _Server, sock: socket.socket) -> None:
+async def _serve_until_cancelled(gateway: GatewayContext, server: _UvicornServer, sock: socket.socket) -> None:
     serving = asyncio.create_task(server.serve(sockets=[sock]))
     try:
         await asyncio.shield(serving)
@@ -71,7 +71,7 @@ async def _serve_until_cancelled(gateway: GatewayContext, server: _Server, sock:
     raise RuntimeError("the gateway's HTTP server stopped unexpectedly")
 
 
-class _Server(uvicorn.Server):
+class _UvicornServer(uvicorn.Server):
     """A uvicorn server that leaves signal handling to the service runtime."""
 
     @contextmanager
@@ -80,7 +80,7 @@ class _Server(uvicorn.Server):
 
 
 def _build_server_config(
-    gateway: GatewayContext, connections: ConnectionTracker, stop_timeout: timedelta
+    gateway: GatewayContext, connections: HttpConnectionTracker, stop_timeout: timedelta
 ) -> uvicorn.Config:
     return uvicorn.Config(
         create_app(gateway, tokens=connections.tokens, rejections=connections.rejections),
@@ -102,7 +102,7 @@ def _build_server_config(
 async def _consume_status_updates(gateway: GatewayContext) -> None:
     """Receive host membership, scheduler demand and autoscaler status messages and record them, until cancelled."""
 
-    async def handle_batch(deliveries: Sequence[Delivery]) -> None:
+    async def handle_batch(deliveries: Sequence[BrokerDelivery]) -> None:
         now = gateway.clock.now()
         for body in decode_deliveries(deliveries, MembershipUpdate, AutoscalerStatus, SchedulerDemand):
             if isinstance(body, MembershipUpdate):
@@ -125,8 +125,8 @@ async def _consume_status_updates(gateway: GatewayContext) -> None:
 async def _consume_run_events(gateway: GatewayContext) -> None:
     """Consume run and task events and wake the requests that are watching those runs, until cancelled."""
 
-    async def handle_batch(deliveries: Sequence[Delivery]) -> None:
-        for message in decode_deliveries(deliveries, EventBatch):
+    async def handle_batch(deliveries: Sequence[BrokerDelivery]) -> None:
+        for message in decode_deliveries(deliveries, StateChangeEventBatch):
             gateway.run_watchers.notify(event.run for event in message.events)
 
     queue = get_event_queue(gateway.name, "runs", "tasks")

@@ -13,11 +13,11 @@ from warrener.broker.factory import use_or_open_broker
 from warrener.config.settings import Settings
 from warrener.core.ids import new_token
 from warrener.membership.factory import open_membership
+from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.service import run_service
-from warrener.runtime.watchdog import monitor_service
 from warrener_services.gossip.alerting.processor import run_alert_processor
-from warrener_services.gossip.broadcast import serve_discovery_and_config
-from warrener_services.gossip.publisher import MembershipPublisher
+from warrener_services.gossip.discovery_and_config import serve_discovery_and_config
+from warrener_services.gossip.membership_publisher import MembershipPublisher
 
 log = structlog.get_logger(__name__)
 

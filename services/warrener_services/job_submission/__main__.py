@@ -9,11 +9,13 @@ from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.runtime.service import run_service
 from warrener.worker.failover import FailoverCoordinator
-from warrener.worker.startup import SlotGroup, run_worker
+from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener_services.job_submission.factory import create_provider, get_served_targets, open_executor
 
 
-async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:
+async def run(
+    settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
+) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     async with create_provider(settings) as provider:
         target, failover = await provider.create_target(), None

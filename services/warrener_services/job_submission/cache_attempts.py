@@ -26,14 +26,14 @@ from warrener.fs.job_files import (
     open_parent,
 )
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener_services.job_submission.file_stager import copy_in_thread
 
 
-class CacheAttemptRunner:
+class ResultCacheAttemptRunner:
     """Does the file work for the result cache: hashes a job's inputs, or copies the cached outputs of another run.
 
     A job that runs at a different site than its run's directory cannot see these files, so it never gets a cache hit.

@@ -29,12 +29,12 @@ from warrener.core.errors import (
     describe_error,
     explain_connection_error,
 )
-from warrener.fs.cache import evict_files
+from warrener.fs.cache_eviction import evict_files
 from warrener.fs.code_package import MAX_PACKAGE_BYTES, PACKAGE_MARKER_FILE, list_package_files
 from warrener.fs.job_files import WaitReporter, open_parent
 from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, sync_filesystem, write_atomically
 from warrener.fs.threads import acquire_in_thread, run_in_thread
-from warrener.messages.dispatches import CodePackageAddress
+from warrener.messages.dispatches import CodePackageDownloadLink
 from warrener.scheduling.alerts import redact_secrets
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class CodePackageFetcher:
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
 
     async def install(
-        self, digest: str, address: CodePackageAddress | None, report_wait: WaitReporter, directory: Path
+        self, digest: str, address: CodePackageDownloadLink | None, report_wait: WaitReporter, directory: Path
     ) -> Sequence[str]:
         """Extract a package into a directory unless it is already there, and return the names of its files.
 
@@ -87,7 +87,9 @@ class CodePackageFetcher:
                     FailureCause.STAGE, f"cannot install the code package {digest[:12]}: {error}"
                 ) from error
 
-    async def _install_once(self, digest: str, address: CodePackageAddress | None, directory: Path) -> Sequence[str]:
+    async def _install_once(
+        self, digest: str, address: CodePackageDownloadLink | None, directory: Path
+    ) -> Sequence[str]:
         installed, names = await run_in_thread(_read_manifest, directory)
         if installed == digest:
             return names
@@ -122,7 +124,7 @@ class CodePackageFetcher:
             with open_directory(self._cache) as cache:
                 write_atomically(cache, digest, content)
 
-    async def _download(self, digest: str, address: CodePackageAddress | None) -> bytes:
+    async def _download(self, digest: str, address: CodePackageDownloadLink | None) -> bytes:
         import httpx
 
         if address is None:

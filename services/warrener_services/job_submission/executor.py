@@ -18,13 +18,13 @@ import structlog
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
-from warrener.messages.usage import RequestedResources, ResourceUsage
+from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
 from warrener.runtime.crash_points import crash_point
-from warrener.scheduling.progress import ProgressPoint
+from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.targets.base import (
     NEVER_STARTED,
     Job,
@@ -37,14 +37,14 @@ from warrener.targets.base import (
     Target,
     TargetUnreachable,
 )
-from warrener.targets.host import get_base_env
+from warrener.targets.host_checks import get_base_env
 from warrener.worker.attempt_runner import discard_log
-from warrener.worker.executor import Assignment
-from warrener.workflow.spec.data import CACHED_ENV_VAR
-from warrener.workflow.spec.kinds import JobSpec
-from warrener_services.job_submission.cache_attempts import CacheAttemptRunner
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
+from warrener.workflow.spec.task_kinds import JobSpec
+from warrener_services.job_submission.cache_attempts import ResultCacheAttemptRunner
 from warrener_services.job_submission.file_stager import JobFileStager
-from warrener_services.job_submission.launch import build_job, extract_setup_error
+from warrener_services.job_submission.job_builder import build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import get_job_output, select_deciding_step
 from warrener_services.job_submission.poller import JobStatusPoller
@@ -105,7 +105,7 @@ class JobExecutor:
         remote_site = self._stager.remote_site
         self._secrets_dir = secrets_dir
         self._site, self._remote_site = site, remote_site
-        self._worker, self._cache_attempts = worker, CacheAttemptRunner(site)
+        self._worker, self._cache_attempts = worker, ResultCacheAttemptRunner(site)
         self._base_env = get_base_env() if remote_site is None else {}
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
@@ -115,7 +115,7 @@ class JobExecutor:
         self._reader_pool = None if remote_site is None else ThreadPoolExecutor(thread_name_prefix="output-reader")
         """Remote readers get their own pool, because they may wait for a login that needs a shared thread."""
 
-    async def execute(self, assignment: Assignment) -> Json:
+    async def execute(self, assignment: AssignedAttempt) -> Json:
         try:
             if "cache_attempt" in assignment.dispatch.body:
                 return await self._cache_attempts.run(assignment.dispatch)
@@ -125,7 +125,7 @@ class JobExecutor:
                 await _await_uninterrupted(self._stager.roll_back(assignment.dispatch))
             raise
 
-    async def _execute_job(self, assignment: Assignment) -> Json:
+    async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         assignment.failure_note = assignment.site.get_removal_hint(assignment.dispatch.run)
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
         job = await self._prepare(assignment)
@@ -175,7 +175,7 @@ class JobExecutor:
             await self._publish_outputs(assignment, spec.outputs)
         return output
 
-    async def _publish_outputs(self, assignment: Assignment, outputs: Sequence[str]) -> None:
+    async def _publish_outputs(self, assignment: AssignedAttempt, outputs: Sequence[str]) -> None:
         dispatch, last_progress = assignment.dispatch, assignment.progress
         await self._stager.download_outputs(dispatch, outputs)
         if dispatch.run_site is None:
@@ -187,15 +187,15 @@ class JobExecutor:
             _raise_if_stopped(assignment)
             await self._stager.deliver_cross_site_outputs(dispatch, outputs, partial(report_wait, assignment))
             # Without a new value, the last transfer message would stay visible.
-            assignment.progress = last_progress or ProgressPoint(None, "", 0.0)
+            assignment.progress = last_progress or AttemptProgressSample(None, "", 0.0)
 
-    async def extend_lease(self, assignment: Assignment) -> None:
+    async def extend_lease(self, assignment: AssignedAttempt) -> None:
         handle = self._handles.get(assignment.ref)
         if handle is not None and isinstance(self._target, LeaseEnforcingTarget):
             await self._target.extend_lease(handle, _get_lease_deadline_s(assignment))
 
-    async def recover(self) -> Sequence[Assignment]:
-        recovered: list[Assignment] = []
+    async def recover(self) -> Sequence[AssignedAttempt]:
+        recovered: list[AssignedAttempt] = []
         existing = [handle for handle in await self._target.list_jobs() if _is_owned_by(self._worker, handle)]
         states = await self._target.poll(existing, 0) if existing else {}
         for handle in existing:
@@ -239,7 +239,7 @@ class JobExecutor:
         await self._target.clean_up(handle)
         await self._stager.clean_up(handle.ref)
 
-    async def _prepare(self, assignment: Assignment) -> Job:
+    async def _prepare(self, assignment: AssignedAttempt) -> Job:
         """Build the job from its spec. If that fails, kill any job that an earlier worker process had started."""
         existing = self._handles.get(assignment.ref)
         dispatch = assignment.dispatch
@@ -262,7 +262,7 @@ class JobExecutor:
         async with self._build_semaphore:
             return await asyncio.to_thread(build_job, dispatch, spec, directory, self._base_env, self._secrets_dir)
 
-    async def _start(self, assignment: Assignment, job: Job) -> JobHandle:
+    async def _start(self, assignment: AssignedAttempt, job: Job) -> JobHandle:
         """Start the job as soon as the target accepts it, or reattach to it if it already exists."""
         try:
             if assignment.ref in self._handles:
@@ -285,7 +285,7 @@ class JobExecutor:
         # Also return a job that should stop, because it may be running or may already have finished.
         return self._handles[assignment.ref]
 
-    async def _try_start(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
+    async def _try_start(self, assignment: AssignedAttempt, job: Job) -> JobHandle | JobPostponed:
         """Submit a job to the target once, and return its handle or the reason why it was postponed.
 
         If this coroutine is cancelled, it still waits for the target's answer, so that a started job is not forgotten.
@@ -344,7 +344,7 @@ class JobExecutor:
         await self._target.kill(handle, reason)
         return await self._poller.wait_for_exit(handle)
 
-    def _encode_metadata(self, assignment: Assignment) -> str:
+    def _encode_metadata(self, assignment: AssignedAttempt) -> str:
         return json.dumps(
             {
                 "worker": self._worker,
@@ -354,13 +354,13 @@ class JobExecutor:
             }
         )
 
-    def _decode_assignment(self, handle: JobHandle) -> Assignment:
-        """Rebuild the record of a running attempt (its `Assignment`) from the metadata that was stored with its job.
+    def _decode_assignment(self, handle: JobHandle) -> AssignedAttempt:
+        """Rebuild a running attempt's `AssignedAttempt` from the metadata that was stored with its job.
 
         Damaged metadata raises `ValueError`, `KeyError`, `TypeError` or `RecursionError`.
         """
         metadata = json.loads(handle.metadata)
-        return Assignment(
+        return AssignedAttempt(
             dispatch=Dispatch.model_validate(metadata["dispatch"]),
             site=self._site,
             token=metadata["token"],
@@ -371,7 +371,7 @@ class JobExecutor:
 
 
 def _resolve_output(
-    assignment: Assignment,
+    assignment: AssignedAttempt,
     job: Job,
     ended: JobFinished | JobLost,
     reader: JobOutputReader,
@@ -438,7 +438,7 @@ def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None
     return ResourceUsage(**ended.usage._asdict(), requested=RequestedResources(**job.resources._asdict()))
 
 
-def _raise_if_stopped(assignment: Assignment) -> None:
+def _raise_if_stopped(assignment: AssignedAttempt) -> None:
     """Raise `CancelledError` if the attempt has been asked to stop.
 
     This catches a request that arrived during a step that could not be cancelled.
@@ -460,13 +460,13 @@ def _is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
     return isinstance(metadata, dict) and metadata.get("worker") == worker
 
 
-def _get_lease_deadline_s(assignment: Assignment) -> float:
+def _get_lease_deadline_s(assignment: AssignedAttempt) -> float:
     if assignment.lease_until_s is None or assignment.dispatch.on_lost != "retry":
         return float("inf")  # The task would not be retried elsewhere, so the job may keep running without its worker.
     return assignment.lease_until_s
 
 
-async def _shield_from_stop(assignment: Assignment, awaitable: Coroutine[Any, Any, T]) -> T:
+async def _shield_from_stop(assignment: AssignedAttempt, awaitable: Coroutine[Any, Any, T]) -> T:
     """Await a short operation to its end even if the attempt is asked to stop. A worker shutdown still cancels it."""
     task = asyncio.ensure_future(awaitable)
     try:

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET, qualify_with_account
 from warrener.targets.base import Target
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider, get_target_type

@@ -35,17 +35,17 @@ from warrener.fs.job_files import (
     set_mode,
     validate_remote_files,
 )
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
-from warrener.targets.base import DiskFullError, RemoteFileStore, Target
+from warrener.targets.base import DiskFullError, Target, TargetFileStore
 from warrener.targets.provider import CrossSiteStager
-from warrener.transfers.base import SourceFile
-from warrener.transfers.paths import confine_to_run_dir, open_source
+from warrener.transfers.base import TransferSourceFile
+from warrener.transfers.confined_paths import confine_to_run_dir, open_source
 from warrener.transfers.receiver import receive_file
-from warrener.workflow.spec.kinds import JobSpec
+from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 
 _MAX_UPLOAD_ROUNDS = 4
@@ -71,7 +71,7 @@ class JobFileStager:
         self._site, self.remote_site = site, remote_site
         self._code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
         self._cross_site = cross_site
-        self._remote_store = target if isinstance(target, RemoteFileStore) else None
+        self._remote_store = target if isinstance(target, TargetFileStore) else None
         self._digests: dict[StatSignature, str] = {}
         self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
         """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
@@ -148,7 +148,7 @@ class JobFileStager:
                 if file.kind != "file":
                     await run_in_thread(create_entry, work_dir.files_dir, file)
                 elif not await run_in_thread(_reuse_local_copy, run, work_dir.files_dir, file):
-                    incoming = SourceFile(
+                    incoming = TransferSourceFile(
                         file.name,
                         partial(_download_chunks, self._remote_store, directory, file),
                         file.size_bytes,
@@ -217,7 +217,7 @@ class JobFileStager:
         return self._cross_site
 
     async def _upload_when_space(
-        self, remote_store: RemoteFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter
+        self, remote_store: TargetFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter
     ) -> None:
         backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
         while True:
@@ -228,7 +228,7 @@ class JobFileStager:
                 await backoff.wait()
 
     async def _upload_inputs(
-        self, remote_store: RemoteFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter
+        self, remote_store: TargetFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter
     ) -> None:
         # Each round requests all files, because the remote directory may have been removed unnoticed during a
         # disconnect.
@@ -241,7 +241,7 @@ class JobFileStager:
         raise OSError("the uploaded files keep being modified on the remote host")
 
     async def _upload_files(
-        self, remote_store: RemoteFileStore, dispatch: Dispatch, files: Collection[JobFile], report_wait: WaitReporter
+        self, remote_store: TargetFileStore, dispatch: Dispatch, files: Collection[JobFile], report_wait: WaitReporter
     ) -> None:
         run, directory = self._get_run_dir(dispatch), self.get_work_dir(dispatch.ref)
         root = self._site.runs_dir if dispatch.run_site is None else self._site.work_dir
@@ -262,7 +262,7 @@ class JobFileStager:
         return self._get_local_work_dir(dispatch.ref).directory / "run"
 
 
-def _download_chunks(store: RemoteFileStore, directory: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:
+def _download_chunks(store: TargetFileStore, directory: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:
     return store.download(directory, file)
 
 

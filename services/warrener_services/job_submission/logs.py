@@ -19,7 +19,7 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.safe_io import get_filesystem_time_s, open_atomic_writer, open_directory, open_regular_file
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS, FullLogChunk, FullLogPage
 from warrener.targets.base import JobOutputReader
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.redaction import SecretRedactor, StreamRedactor
 
 MAX_LOG_BYTES: Final = 128 * 1024 * 1024
@@ -119,7 +119,7 @@ class JobLogFollower:
     Call `read` in a thread, because the log files are on a disk that may hang, and the job may have damaged them.
     """
 
-    def __init__(self, reader: JobOutputReader, assignment: Assignment, redactor: SecretRedactor) -> None:
+    def __init__(self, reader: JobOutputReader, assignment: AssignedAttempt, redactor: SecretRedactor) -> None:
         self._reader = reader
         self._assignment = assignment
         self._redaction = redactor

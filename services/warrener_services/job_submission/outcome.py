@@ -18,11 +18,11 @@ from typing import Final, NamedTuple, NoReturn
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import MAX_OUTPUT_BYTES
 from warrener.core.sizes import format_binary_size
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
-from warrener.workflow.spec.kinds import JobSpec
+from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.job_submission.redaction import SecretRedactor
 
 _LOST_MESSAGES: Final = {
@@ -139,7 +139,7 @@ def _build_output_error(reason: str) -> TaskFailedError:
     )
 
 
-class DecidingStep(NamedTuple):
+class DecidingJobStep(NamedTuple):
     """The result of the command (`before`, main or `after`) that determines whether a job succeeded.
 
     Attributes:
@@ -153,27 +153,27 @@ class DecidingStep(NamedTuple):
     exit_summary: str = ""
 
 
-def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingStep:
+def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingJobStep:
     """Decide which of a job's commands (`before`, main or `after`) determines its outcome, and return that result.
 
     A job that was stopped from outside, other than by its timeout, keeps its overall status.
     """
     steps = {step.part: step for step in status.parts}
     if not steps or status.stop_reason not in (None, "timeout"):
-        return DecidingStep(status)
+        return DecidingJobStep(status)
     exit_summary = ", ".join(map(_format_step_exit, status.parts))
     before, after, after_spec = steps.get("before"), steps.get("after"), spec.after
     if "main" not in steps and before and spec.before and before.exit_code == spec.before.skip_exit:
-        return DecidingStep(replace(status, exit_code=0), exit_summary=f"{exit_summary}: skipped")
+        return DecidingJobStep(replace(status, exit_code=0), exit_summary=f"{exit_summary}: skipped")
     failed = status.exit_code != 0 or status.stop_reason is not None or status.error is not None
     if after is None or after_spec is None or (failed and not after_spec.sets_result):
-        return DecidingStep(status, None if "main" in steps else FailureCause.BEFORE, exit_summary)
+        return DecidingJobStep(status, None if "main" in steps else FailureCause.BEFORE, exit_summary)
     if failed and after.exit_code == 0:
         exit_summary = f"{', '.join(map(_format_step_exit, status.parts[:-1]))}, masked by after"
     timeout_message = f"`after` ran longer than its timeout of {after_spec.timeout.total_seconds():g} s and was stopped"
     error = timeout_message if after.error == "timeout" else after.error
     counts_as_main = after.exit_code == 0 or (after_spec.sets_result and error is None)
-    return DecidingStep(
+    return DecidingJobStep(
         replace(status, exit_code=after.exit_code, stop_reason=None, error=error),
         None if counts_as_main else FailureCause.AFTER,
         exit_summary,

@@ -10,22 +10,22 @@ from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from warrener.core.errors import UnavailableError
-from warrener.scheduling.progress import (
+from warrener.scheduling.attempt_progress import (
     MAX_MESSAGE_LENGTH,
-    ProgressPoint,
+    AttemptProgressSample,
     parse_progress_line,
     sanitize_progress_message,
     update_progress,
 )
 from warrener.targets.base import JobOutputReader
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.redaction import SecretRedactor
 
 T = TypeVar("T")
 _POLL_INTERVAL_S: Final = 2.0
 
 
-def report_wait(assignment: Assignment, reason: str, *, down: bool = False) -> None:
+def report_wait(assignment: AssignedAttempt, reason: str, *, down: bool = False) -> None:
     """Set an attempt's progress message to the reason why its job is waiting. An empty reason clears it.
 
     `down` means that the job's target is unreachable.
@@ -35,7 +35,9 @@ def report_wait(assignment: Assignment, reason: str, *, down: bool = False) -> N
     message = sanitize_progress_message(reason)
     if len(reason) > MAX_MESSAGE_LENGTH:
         message = f"{message[: MAX_MESSAGE_LENGTH - 1].rsplit(' ', 1)[0]}…"
-    assignment.progress = ProgressPoint(None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down)
+    assignment.progress = AttemptProgressSample(
+        None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down
+    )
 
 
 class JobProgressTracker:
@@ -45,7 +47,11 @@ class JobProgressTracker:
     """
 
     def __init__(
-        self, reader: JobOutputReader, assignment: Assignment, redactor: SecretRedactor, readers: Executor | None = None
+        self,
+        reader: JobOutputReader,
+        assignment: AssignedAttempt,
+        redactor: SecretRedactor,
+        readers: Executor | None = None,
     ) -> None:
         self._reader, self._assignment, self._redaction = reader, assignment, redactor
         self._reader_pool = readers

@@ -15,14 +15,14 @@ from warrener.broker.factory import use_or_open_broker
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
 from warrener.core.clock import Clock, SystemClock
-from warrener.db.base import RestorePoint
+from warrener.db.base import BackupRestoreRecord
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.signing import read_keys
 from warrener.plugins import PluginError
+from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.service import run_service
-from warrener.runtime.watchdog import monitor_service
 from warrener.scheduling.placement.strategies import get_placement_strategy
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
@@ -99,7 +99,7 @@ def _apply_live_settings(config: SchedulerConfig, settings: Settings) -> Schedul
     )
 
 
-async def _wait_after_restore(restored: RestorePoint, lease: timedelta, clock: Clock) -> None:
+async def _wait_after_restore(restored: BackupRestoreRecord, lease: timedelta, clock: Clock) -> None:
     """Wait until the leases of attempts that started after the restored backup was taken have expired.
 
     The restored database has no record of those attempts, but workers may still be running them.

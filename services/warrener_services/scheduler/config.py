@@ -9,7 +9,7 @@ from typing import cast
 
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s, stopped_cpu_clock
 from warrener.core.ids import get_creation_key
-from warrener.db.base import RestorePoint
+from warrener.db.base import BackupRestoreRecord
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.messages.signing import SchedulerKeys
@@ -35,7 +35,7 @@ class SchedulerConfig:
     lease: timedelta
     dispatch_timeout: timedelta
     rng: Random
-    restored: RestorePoint | None = None
+    restored: BackupRestoreRecord | None = None
     """The most recent restore from a backup, if there was one."""
     max_workers: int = DEFAULT_MAX_WORKERS
     name: str = ""

@@ -50,32 +50,32 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from warrener.broker.base import Delivery, Message
+from warrener.broker.base import BrokerDelivery, Message
 from warrener.core.errors import InvalidMessageError, describe_error
-from warrener.core.ids import RunId, RunKey, get_run_shard
+from warrener.core.ids import RunId, RunIdempotencyKey, get_run_shard
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.messages.base import MessageBody, decode
-from warrener.messages.control import MembershipUpdate, WakeupMessage
+from warrener.messages.control import MembershipUpdate, SchedulerWakeupMessage
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.dispatch.demand import publish_demand
+from warrener_services.scheduler.dispatch.demand_publishing import publish_demand
 from warrener_services.scheduler.dispatch.dispatcher import dispatch_ready_tasks
-from warrener_services.scheduler.handlers import commands
-from warrener_services.scheduler.handlers.chunked_writes import ReopenPlanningJob, write_next_chunk
+from warrener_services.scheduler.handlers import run_commands
+from warrener_services.scheduler.handlers.chunked_writes import RunReopenPlanningJob, write_next_chunk
 from warrener_services.scheduler.handlers.claims import handle_claims, process_pending_claims
-from warrener_services.scheduler.handlers.deliveries import build_dead_letter, decode_deliveries
-from warrener_services.scheduler.handlers.events import handle_wakeups, notify_event_processor
-from warrener_services.scheduler.handlers.heartbeats import handle_heartbeat, handle_members, request_worker_attributes
-from warrener_services.scheduler.handlers.polling import (
+from warrener_services.scheduler.handlers.database_polling import (
     age_priorities,
     is_poll_due,
     poll_database,
     refill_windows,
     retry_quarantined_rows,
 )
+from warrener_services.scheduler.handlers.event_processor_bridge import handle_wakeups, notify_event_processor
+from warrener_services.scheduler.handlers.heartbeats import handle_heartbeat, handle_members, request_worker_attributes
+from warrener_services.scheduler.handlers.message_decoding import build_dead_letter, decode_deliveries
 from warrener_services.scheduler.handlers.reports import (
     apply_postponed_reports,
     dismiss_reports,
@@ -88,10 +88,10 @@ from warrener_services.scheduler.lifecycle.admission import admit_next
 from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
 from warrener_services.scheduler.lifecycle.requeue import requeue_lost_dispatches
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
-from warrener_services.scheduler.lifecycle.sites import unpin_lost_runs
+from warrener_services.scheduler.lifecycle.site_pinning import unpin_lost_runs
 from warrener_services.scheduler.schedules.polling import request_schedule_refreshes, run_due_schedules
 from warrener_services.scheduler.state.peers import PeerSchedulers
-from warrener_services.scheduler.state.runs import ChunkedExpansion
+from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
@@ -112,13 +112,13 @@ _MESSAGE_HANDLERS: Mapping[type[MessageBody], Callable[..., None]] = {
 
 
 @dataclass(slots=True)
-class TickEffects:
+class PostCommitActions:
     """The actions that the loop must perform after a tick has committed."""
 
     reliable_messages: list[Message] = field(default_factory=list)
     best_effort_messages: list[Message] = field(default_factory=list)
     large_runs: list[RunId] = field(default_factory=list)  # Runs to plan in the background.
-    postponed: list[Delivery] = field(default_factory=list)  # Submissions to handle again in the next tick.
+    postponed: list[BrokerDelivery] = field(default_factory=list)  # Submissions to handle again in the next tick.
     needs_rebalance: bool = False
     """Whether tasks are waiting for a limit of which other schedulers may hold a part."""
     crash_points: Sequence[str] = ()  # Crash points to trigger after the commit.
@@ -153,8 +153,14 @@ class SchedulerEngine:
         self._config, self.state.fleet.max_workers = config, config.max_workers
 
     def tick(
-        self, tx: Transaction, deliveries: Sequence[Delivery], sent: Sequence[str], now: datetime, *, poll: bool = True
-    ) -> tuple[TickEffects, ChangeSet]:
+        self,
+        tx: Transaction,
+        deliveries: Sequence[BrokerDelivery],
+        sent: Sequence[str],
+        now: datetime,
+        *,
+        poll: bool = True,
+    ) -> tuple[PostCommitActions, ChangeSet]:
         """Run the phases of one tick.
 
         Args:
@@ -177,13 +183,13 @@ class SchedulerEngine:
         return _commit(tick, sent, postponed)
 
     def build_planning_job(
-        self, run: RunId, expansion: ChunkedExpansion, now: datetime
-    ) -> NewRunPlanningJob | ReopenPlanningJob:
+        self, run: RunId, expansion: ChunkedRunExpansion, now: datetime
+    ) -> NewRunPlanningJob | RunReopenPlanningJob:
         """Return the background job that creates the tasks of a new large run, or reopens those of a finished one."""
         if expansion.command is None:
             return NewRunPlanningJob(run, now)
         shard = get_run_shard(run)
-        return ReopenPlanningJob(
+        return RunReopenPlanningJob(
             expansion.command, shard, self.state.epochs[shard], self._config.copy_for_subprocess(), now
         )
 
@@ -199,8 +205,8 @@ class SchedulerEngine:
         self.state.history.mark_saved(rows)
 
     def dead_letter(
-        self, tx: Transaction, delivery: Delivery, reason: str, now: datetime
-    ) -> tuple[TickEffects, ChangeSet]:
+        self, tx: Transaction, delivery: BrokerDelivery, reason: str, now: datetime
+    ) -> tuple[PostCommitActions, ChangeSet]:
         """Dead-letter an unprocessable message. If it holds reports, tell the worker to stop resending them."""
         tick = Tick(self.state, self._config, tx, now)
         tick.dead_letter(build_dead_letter(delivery, reason, now))
@@ -208,7 +214,7 @@ class SchedulerEngine:
             with suppress(InvalidMessageError):
                 dismiss_reports(tick, decode(delivery.kind, delivery.body, ReportBatch))
         changes = tick.finalize()
-        return TickEffects(best_effort_messages=tick.outbox.best_effort), changes
+        return PostCommitActions(best_effort_messages=tick.outbox.best_effort), changes
 
     @property
     def is_untouched(self) -> bool:
@@ -245,7 +251,7 @@ def _prepare(tick: Tick, *, poll: bool) -> None:
     refill_windows(tick)
 
 
-def _ingest(tick: Tick, deliveries: Sequence[Delivery], *, poll: bool) -> list[Delivery]:
+def _ingest(tick: Tick, deliveries: Sequence[BrokerDelivery], *, poll: bool) -> list[BrokerDelivery]:
     """Apply the broker's messages, and return the submissions that must wait for the next tick."""
     if poll and tick.state.attempts.postponed_reports:
         apply_postponed_reports(tick)
@@ -284,7 +290,7 @@ def _dispatch(tick: Tick) -> None:
     publish_demand(tick)
 
 
-def _commit(tick: Tick, sent: Sequence[str], postponed: list[Delivery]) -> tuple[TickEffects, ChangeSet]:
+def _commit(tick: Tick, sent: Sequence[str], postponed: list[BrokerDelivery]) -> tuple[PostCommitActions, ChangeSet]:
     """Finish a tick, and return the actions to perform after the commit and the database changes to write."""
     request_schedule_refreshes(tick)
     tick.state.quarantine_unreadable(tick.tx, tick.now)
@@ -293,7 +299,7 @@ def _commit(tick: Tick, sent: Sequence[str], postponed: list[Delivery]) -> tuple
     changes = tick.finalize(sent)
     if changes.commands.new:
         tick.runs.crash_points.append("scheduler.command-forwarded")
-    effects = TickEffects(
+    effects = PostCommitActions(
         reliable_messages=[message for _, message in tick.outbox.reliable],
         best_effort_messages=tick.outbox.best_effort,
         large_runs=tick.runs.large,
@@ -308,18 +314,18 @@ def _commit(tick: Tick, sent: Sequence[str], postponed: list[Delivery]) -> tuple
 # ── Steps of the phases ──────────────────────────────────────────────────────────────────────────────────────
 
 
-def _handle_deliveries(tick: Tick, deliveries: Sequence[Delivery]) -> list[Delivery]:
+def _handle_deliveries(tick: Tick, deliveries: Sequence[BrokerDelivery]) -> list[BrokerDelivery]:
     """Handle the messages, and return the submissions that must wait for the next tick."""
     fresh = decode_deliveries(tick, deliveries)
     tick.runs.preload_keys(
         [
-            RunKey(body.owner, run.key, run.project or body.project)
+            RunIdempotencyKey(body.owner, run.key, run.project or body.project)
             for _, body in fresh
             if isinstance(body, SubmitMessage)
             for run in body.runs
         ]
     )
-    postponed: list[Delivery] = []
+    postponed: list[BrokerDelivery] = []
     for delivery, body in fresh:
         if not isinstance(body, SubmitMessage):
             _handle_message(tick, body)
@@ -328,7 +334,7 @@ def _handle_deliveries(tick: Tick, deliveries: Sequence[Delivery]) -> list[Deliv
     return postponed
 
 
-def _submit(tick: Tick, delivery: Delivery, body: SubmitMessage) -> bool:
+def _submit(tick: Tick, delivery: BrokerDelivery, body: SubmitMessage) -> bool:
     """Accept as many runs of a submission as the CPU budget allows, and return whether all were handled."""
     partial = tick.state.runs.partial_submissions
     accepted = handle_submit(tick, body, partial.pop(delivery.body, ()) if partial else ())
@@ -343,12 +349,12 @@ def _submit(tick: Tick, delivery: Delivery, body: SubmitMessage) -> bool:
 def _handle_message(tick: Tick, body: MessageBody) -> None:
     match body:
         case CancelRunsMessage():
-            commands.handle_cancel_runs(tick, body)
-        case WakeupMessage() if not tick.state.epochs.keys().isdisjoint(body.shards):
+            run_commands.handle_cancel_runs(tick, body)
+        case SchedulerWakeupMessage() if not tick.state.epochs.keys().isdisjoint(body.shards):
             tick.state.next_poll_at = tick.now
             if body.event_processor:
                 tick.state.events.has_wakeups = tick.state.events.is_signalled = True
-        case WakeupMessage():
+        case SchedulerWakeupMessage():
             pass  # The wakeup is for another scheduler's shards.
         case _:
             _MESSAGE_HANDLERS[type(body)](tick, body)

@@ -35,10 +35,10 @@ from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.core.ids import RunId
 from warrener.targets.base import JobHandle, JobLost
-from warrener_plugins.hpc.batch.base import BatchCommand, SubmitUnconfirmed
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.base import BatchSubmitUnconfirmed, BatchSystemCommand
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
-from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchTimeouts
+from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ _SUBMISSIONS_PER_FREEZE = 70
 _MAX_FAILOVER_SITES = 14
 _COPY_EVERY = 5
 _END_TIMEOUT_S = 240.0
-_FAST_TIMEOUTS = BatchTimeouts(
+_FAST_TIMEOUTS = BatchSystemTimings(
     batch_window_s=0.1,
     file_poll_s=0.5,
     queue_poll_s=10.0,
@@ -60,15 +60,15 @@ _FAST_TIMEOUTS = BatchTimeouts(
 )
 
 
-class _RecordingCommandRunner(LocalCommandRunner):
+class _RecordingCommandRunner(LocalBatchCommandRunner):
     """A command runner that records the calls of `sbatch` and their results."""
 
     def __init__(self, env: Mapping[str, str]) -> None:
         super().__init__(env)
-        self.calls: list[BatchCommand[Any]] = []
+        self.calls: list[BatchSystemCommand[Any]] = []
         self.answers: list[object] = []
 
-    async def run(self, command: BatchCommand[T]) -> T:
+    async def run(self, command: BatchSystemCommand[T]) -> T:
         if command.argv[0] != "sbatch":
             return await super().run(command)
         self.calls.append(command)
@@ -83,7 +83,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
 
     slurm: SlurmServer
     rng: Random
-    timeouts: BatchTimeouts
+    timeouts: BatchSystemTimings
     lengths_s: tuple[float, ...]
 
     async def run_trials(self, trials: int) -> None:
@@ -123,7 +123,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
             async with asyncio.timeout(_END_TIMEOUT_S):
                 started = await start_attempt(target, site, 0)
                 if number % _COPY_EVERY == 0:
-                    await LocalCommandRunner(site.env).run(connection.calls[-1])
+                    await LocalBatchCommandRunner(site.env).run(connection.calls[-1])
                     self.count("manual_copies")
                 end = await wait_and_record_end(target, site, started)
         except TimeoutError:
@@ -135,7 +135,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
         happened = {
             "frozen_submissions": True,
             "frozen_with_default_waits": self.timeouts == DEFAULT_BATCH_TIMEOUTS,
-            "frozen_in_doubt": isinstance(connection.answers[0], SubmitUnconfirmed),
+            "frozen_in_doubt": isinstance(connection.answers[0], BatchSubmitUnconfirmed),
             "frozen_and_repeated": len(connection.calls) > 1,
         }
         self.count(*(name for name, has in happened.items() if has))

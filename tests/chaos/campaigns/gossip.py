@@ -19,7 +19,7 @@ from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.membership.serf.rpc.client import SerfClient
 from warrener.membership.serf.rpc.protocol import SerfError
 from warrener.messages.base import decode, encode
-from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 
 _STATUS_TIMEOUT_S = 30.0
 
@@ -127,7 +127,7 @@ async def _lie(campaign: Campaign, observer: _MembershipObserver, hosts: list[Vi
     """Repeatedly publish forged updates that report the members as failed, as a compromised host could."""
     for _ in range(5):
         await observer.publish_forged(
-            MembershipUpdate(members=[MemberInfo(name=host.name, status="failed") for host in hosts])
+            MembershipUpdate(members=[GossipMemberInfo(name=host.name, status="failed") for host in hosts])
         )
         await asyncio.sleep(campaign.rng.uniform(0.2, 1))
     await observer.publish_forged(MembershipUpdate(members=[], is_snapshot=True))

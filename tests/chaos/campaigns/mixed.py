@@ -15,7 +15,7 @@ from tests.chaos.campaigns.service_kills import kill_and_restart
 from tests.support.history.log import now_s
 from tests.support.servers.virtual_hosts import VirtualHost
 from warrener.core.ids import WorkerName
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 
 SMALL_DISK_BYTES = 4 * 1024 * 1024
 

@@ -29,12 +29,12 @@ from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef, RunId
 from warrener.runtime.logs import configure_logs
 from warrener.targets.base import Job, JobActive, JobFinished, JobHandle, JobLost, JobStatusUnknown
-from warrener.targets.host import CommandResult
-from warrener_plugins.hpc.batch.base import BatchCommand
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener.targets.host_checks import HostCommandResult
+from warrener_plugins.hpc.batch.base import BatchSystemCommand
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
+from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
-from warrener_plugins.hpc.batch.store import BatchStore
-from warrener_plugins.hpc.batch.submitter import BatchTimeouts
+from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 
 T = TypeVar("T")
@@ -45,7 +45,7 @@ _CONCURRENCY = 4
 _END_TIMEOUT_S = 90.0
 _REQUEUE_S = 15
 """A killed controller requeues jobs whose launch it has lost. Slurm's default of two minutes would outlast a trial."""
-_FAST_TIMEOUTS = BatchTimeouts(
+_FAST_TIMEOUTS = BatchSystemTimings(
     batch_window_s=0.1,
     file_poll_s=0.2,
     queue_poll_s=1.0,
@@ -69,11 +69,11 @@ class BatchSite:
     run: RunId
     lengths_s: tuple[float, ...]
 
-    def make_target(self, runner: LocalCommandRunner | None = None) -> BatchTarget:
+    def make_target(self, runner: LocalBatchCommandRunner | None = None) -> BatchTarget:
         return BatchTarget(
             self.directory / "attempts",
             SlurmBatchSystem(),
-            runner or LocalCommandRunner(self.env),
+            runner or LocalBatchCommandRunner(self.env),
             _FAST_TIMEOUTS,
             stop_poll_interval_s=0.2,
         )
@@ -91,20 +91,20 @@ class BatchSite:
         return Job(argv=("/bin/sh", "-c", script), directory=self.directory / "run", env=env, secrets=hidden)
 
 
-class _LossyCommandRunner(LocalCommandRunner):
+class _LossyCommandRunner(LocalBatchCommandRunner):
     """A command runner that loses some responses, either before or after the command has taken effect."""
 
     def __init__(self, env: Mapping[str, str], rng: Random) -> None:
         super().__init__(env)
         self._rng = rng
 
-    async def run(self, command: BatchCommand[T]) -> T:
+    async def run(self, command: BatchSystemCommand[T]) -> T:
         draw = self._rng.random()
         if draw > 0.2:
             return await super().run(command)
         if draw > 0.1:
             await super().run(command)
-        return command.parse(CommandResult(None))
+        return command.parse(HostCommandResult(None))
 
 
 def _run_worker_instance(site: BatchSite, seed: str, cancels: frozenset[int]) -> None:
@@ -215,17 +215,17 @@ class _SlurmCampaign(TrialRecorder):
     async def _submit_again(self, site: BatchSite, rng: Random) -> None:
         """Submit the first batch that appears a second time, as a user or a retry after a lost response would."""
         await wait_until((site.directory / "batches").exists)
-        for batch_dir in await wait_until(lambda: list(BatchStore(site.directory / "batches").iter_batches())):
+        for batch_dir in await wait_until(lambda: list(JobArrayFileStore(site.directory / "batches").iter_batches())):
             await asyncio.sleep(rng.uniform(0, 2))
-            await LocalCommandRunner(site.env).run(SlurmBatchSystem().build_submit_command(batch_dir.batch))
+            await LocalBatchCommandRunner(site.env).run(SlurmBatchSystem().build_submit_command(batch_dir.batch))
 
     async def _cancel_manually(self, site: BatchSite, rng: Random) -> None:
         await asyncio.sleep(rng.uniform(0.5, 5))
-        rows = await LocalCommandRunner(site.env).run(SlurmBatchSystem().build_status_command())
-        names = {batch_dir.batch.name for batch_dir in BatchStore(site.directory / "batches").iter_batches()}
+        rows = await LocalBatchCommandRunner(site.env).run(SlurmBatchSystem().build_status_command())
+        names = {batch_dir.batch.name for batch_dir in JobArrayFileStore(site.directory / "batches").iter_batches()}
         if not isinstance(rows, JobStatusUnknown) and (ours := [row for row in rows if row.member.batch in names]):
             row = rng.choice(ours)
-            await LocalCommandRunner(site.env).run(
+            await LocalBatchCommandRunner(site.env).run(
                 SlurmBatchSystem().build_cancel_command(row.batch_id, [row.member.index_in_batch])
             )
 
@@ -269,7 +269,7 @@ class _SlurmCampaign(TrialRecorder):
 async def _resume_node(env: Mapping[str, str]) -> None:
     """Resume the node. A controller that has forgotten jobs reuses their IDs, and then drains the node."""
     back = ("scontrol", "update", "NodeName=n1", "State=RESUME")
-    await LocalCommandRunner(env).run(BatchCommand(back, lambda answer: answer, timeout_s=5))
+    await LocalBatchCommandRunner(env).run(BatchSystemCommand(back, lambda answer: answer, timeout_s=5))
 
 
 def _find_attempt_problem(n: int, starts: int, ends: list[list[Any]], *, may_end: bool) -> str:
@@ -320,12 +320,12 @@ async def _check_for_leftovers(campaign: _SlurmCampaign) -> None:
     sites = str(campaign.directory / "sites").encode()
 
     async def rest() -> list[str]:
-        rows = await LocalCommandRunner(campaign.slurm.env).run(SlurmBatchSystem().build_status_command())
+        rows = await LocalBatchCommandRunner(campaign.slurm.env).run(SlurmBatchSystem().build_status_command())
         if isinstance(rows, JobStatusUnknown):
             return [rows.reason]
         waiting = [row for row in rows if row.phase in ("waiting", "held")]
         for site in campaign.sites:
-            submitted = dict(BatchStore(site.directory / "batches").list_recent_ids())
+            submitted = dict(JobArrayFileStore(site.directory / "batches").list_recent_ids())
             if any(row.member.batch in submitted for row in waiting):
                 await _run_one_more_job(site)
         return [row.id for row in waiting] + await asyncio.to_thread(_find_processes, sites)

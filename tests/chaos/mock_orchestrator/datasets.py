@@ -21,7 +21,7 @@ from typing import Any
 
 from tests.support.load.generator import LoadMix
 from tests.support.waiting import wait_until
-from warrener.broker.base import Broker, Message, Subscription
+from warrener.broker.base import Broker, Message, QueueSubscription
 from warrener.broker.topology import INGEST_EXCHANGE, get_subscription_queue
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import ConflictError, GatewayUnavailableError
@@ -136,7 +136,7 @@ class DataCampaign:
             self._expected["event", self._name, outcome] += 1
         await self._broker.publish(Message(INGEST_EXCHANGE, self._name, "", body.encode(), message_id))
 
-    async def _listen(self, pages: Subscription) -> None:
+    async def _listen(self, pages: QueueSubscription) -> None:
         """Count announcements and finished runs. Raise `TimeoutError` once all have arrived and no more follow."""
         while True:
             is_open = any(sort in ("run", "announcement") for sort, _, _ in self._expected - self._observed)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.support.databases import NOW, RUN, make_run_row, make_task_row
 from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState, WaitType
+from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges, TaskChanges
-from warrener.db.rows.commands import AuditEntry, NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
+from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
 
 SHARDS = range(16)
 
@@ -24,7 +24,7 @@ async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store)
         store,
         ChangeSet(
             runs=RunChanges(new=[waiting, reopening, granted, finished]),
-            commands=CommandChanges(new=[NewRunCommand(granted.id, "admit", NOW)]),
+            commands=RunCommandChanges(new=[NewRunCommand(granted.id, "admit", NOW)]),
         ),
     )
     slots = await store.read(lambda tx: tx.schedules.list_origin_slots(["default/w"]))
@@ -48,16 +48,16 @@ async def test_restart_waiting_for_quota_is_queued_and_not_counted(store: Store)
 
 async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
     detail = '{"ticket":"abc"}'
-    refused = AuditEntry(RUN, "rerun", NOW, detail=detail, problem="no")
+    refused = RunAuditEntry(RUN, "rerun", NOW, detail=detail, problem="no")
     await write(
         store,
         ChangeSet(
-            commands=CommandChanges(new=[NewRunCommand(RUN, "rerun", NOW, detail=detail)], audit_entries=[refused])
+            commands=RunCommandChanges(new=[NewRunCommand(RUN, "rerun", NOW, detail=detail)], audit_entries=[refused])
         ),
     )
     (command,) = await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))
     for is_deferred in (True, False):
-        await write(store, ChangeSet(commands=CommandChanges(deferred=[(command.id, is_deferred)])))
+        await write(store, ChangeSet(commands=RunCommandChanges(deferred=[(command.id, is_deferred)])))
         assert len(await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))) == (not is_deferred)
         (stored,), audit_entries = await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "abc"))
         assert (stored.deferred, audit_entries) == (is_deferred, [refused])
@@ -66,7 +66,7 @@ async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
 
 async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store) -> None:
     idle = [
-        make_task_row(RUN, 0, state=TaskState.DEFERRED, wait_type=WaitType.AWAITS),
+        make_task_row(RUN, 0, state=TaskState.DEFERRED, wait_type=DeferredWaitType.AWAITS),
         make_task_row(RUN, 1, state=TaskState.WAITING, unmet_needs=1),
     ]
     await write(store, ChangeSet(tasks=TaskChanges(new=idle)))
@@ -74,7 +74,9 @@ async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store
     await write(
         store,
         ChangeSet(
-            tasks=TaskChanges(new=[make_task_row(RUN, 2, state=TaskState.DEFERRED, wait_type=WaitType.CALLBACK)])
+            tasks=TaskChanges(
+                new=[make_task_row(RUN, 2, state=TaskState.DEFERRED, wait_type=DeferredWaitType.CALLBACK)]
+            )
         ),
     )
     assert await store.read(lambda tx: tx.runs.is_any_working([RUN]))

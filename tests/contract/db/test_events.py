@@ -11,21 +11,21 @@ import pytest
 
 from tests.support.databases import DAY, NOW, RUN, StoreFactory, make_run_row
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, CommandChanges, EventChanges, RunChanges
+from warrener.db.changes import ChangeSet, EventProcessorQueueChanges, RunChanges, RunCommandChanges
 from warrener.db.queries import retention
-from warrener.db.rows.commands import NewRunCommand
 from warrener.db.rows.events import (
     ANY_KEY,
     INHERITANCE_TOPIC,
-    InboxItemRow,
+    EventProcessorInboxRow,
     InheritedUrgencyRow,
-    TimedRun,
-    WaitInterestRow,
-    WaitRow,
-    WakeupRow,
+    RunWithLogicalTime,
+    TaskWaitRow,
+    TaskWaitTopicRow,
+    TaskWakeupRow,
 )
-from warrener.db.rows.runs import RunExclusion
-from warrener.events.datasets import Announcement, announce
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.db.rows.runs import RunExclusionFilter
+from warrener.events.datasets import DatasetAnnouncement, announce
 from warrener.events.journal import EventJournal, open_journal
 from warrener.scheduling.ordering import NEVER
 
@@ -39,7 +39,7 @@ async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, sto
     async def write(other: Store) -> None:
         for _ in range(10):
             await other.transact(
-                partial(with_journal, lambda journal: announce(journal, "p", [Announcement("a/1", "me")]))
+                partial(with_journal, lambda journal: announce(journal, "p", [DatasetAnnouncement("a/1", "me")]))
             )
 
     seen = [0]
@@ -56,7 +56,8 @@ async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, sto
 
 async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(store: Store) -> None:
     waits = [
-        WaitRow(key, RUN, n, RUN, "p", "t", "[]", n, NEVER, 1.5, NOW, None) for n, key in enumerate([ANY_KEY, "a", "b"])
+        TaskWaitRow(key, RUN, n, RUN, "p", "t", "[]", n, NEVER, 1.5, NOW, None)
+        for n, key in enumerate([ANY_KEY, "a", "b"])
     ]
 
     def work(journal: EventJournal) -> None:
@@ -64,7 +65,7 @@ async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(s
         rows.waits.put(*waits)
         rows.interests.put(
             *(
-                WaitInterestRow(*place, wait.name)
+                TaskWaitTopicRow(*place, wait.name)
                 for wait in waits
                 for place in (("t", wait.name), (INHERITANCE_TOPIC, "r"))
             )
@@ -88,17 +89,19 @@ async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(s
 
 
 async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: Store) -> None:
-    inbox_items = [InboxItemRow(0, "result_computed", str(n), "x" * 400_000, NOW) for n in range(3)]
+    inbox_items = [EventProcessorInboxRow(0, "result_computed", str(n), "x" * 400_000, NOW) for n in range(3)]
     changes = ChangeSet(
-        events=EventChanges(
-            inbox_items=inbox_items, wakeups=[WakeupRow(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)]
+        events=EventProcessorQueueChanges(
+            inbox_items=inbox_items, wakeups=[TaskWakeupRow(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)]
         )
     )
     await store.apply(lambda _: (None, changes))
     await store.apply(
         lambda tx: (
             None,
-            ChangeSet(events=EventChanges(done_wakeups=[wakeup.id for wakeup in tx.events.list_wakeups([1], 9)])),
+            ChangeSet(
+                events=EventProcessorQueueChanges(done_wakeups=[wakeup.id for wakeup in tx.events.list_wakeups([1], 9)])
+            ),
         )
     )
     (first, is_complete), left = await store.read(lambda tx: (tx.events.list_inbox_items(9), tx.events.wakeups.find(9)))
@@ -108,19 +111,19 @@ async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: S
 async def test_wakeups_and_commands_can_exclude_owners_and_workflows(store: Store) -> None:
     run = make_run_row("a")
     await store.apply(lambda _: (None, ChangeSet(runs=RunChanges(new=[run]))))
-    wakeup = WakeupRow(0, run.shard, run.id, 0, "t", "met", "", "[]")
+    wakeup = TaskWakeupRow(0, run.shard, run.id, 0, "t", "met", "", "[]")
     await store.transact(
         lambda tx: tx.write(
             ChangeSet(
-                events=EventChanges(wakeups=[wakeup]),
-                commands=CommandChanges(new=[NewRunCommand(run.id, "cancel", NOW)]),
+                events=EventProcessorQueueChanges(wakeups=[wakeup]),
+                commands=RunCommandChanges(new=[NewRunCommand(run.id, "cancel", NOW)]),
             )
         )
     )
     filters = [
-        RunExclusion(owners=[run.owner]),
-        RunExclusion(workflows=[run.workflow]),
-        RunExclusion(owners=["another"]),
+        RunExclusionFilter(owners=[run.owner]),
+        RunExclusionFilter(workflows=[run.workflow]),
+        RunExclusionFilter(owners=["another"]),
     ]
     assert await store.read(lambda tx: [len(tx.events.list_wakeups([run.shard], 9, item)) for item in filters]) == [
         0,
@@ -153,7 +156,7 @@ async def test_deleted_runs_keep_their_outcomes(store: Store, monkeypatch: pytes
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs))))
 
-    def known(tx: Transaction) -> list[Sequence[TimedRun]]:
+    def known(tx: Transaction) -> list[Sequence[RunWithLogicalTime]]:
         return [
             tx.events.list_latest_runs("default/w", NOW, ["failed"], 2),
             tx.events.list_runs_between("default/w", NOW - 2 * DAY, NOW, 9),

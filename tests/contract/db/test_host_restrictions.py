@@ -5,16 +5,16 @@ from __future__ import annotations
 from tests.support.databases import DAY, NOW, RUN, insert_tasks, make_task_row
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, WorkerChanges
-from warrener.db.rows.suspensions import SuspensionRow
+from warrener.db.changes import ChangeSet, WorkerFailureChanges
+from warrener.db.rows.suspensions import PauseOrDrainRow
 from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 
 async def test_drains_are_stored_until_deleted(store: Store) -> None:
-    first = SuspensionRow("worker", "w", "anna", "new disk", NOW)
-    replacement = SuspensionRow("worker", "w", "ben", "", NOW + DAY)
-    host = SuspensionRow("host", "w", "anna", "", NOW)
+    first = PauseOrDrainRow("worker", "w", "anna", "new disk", NOW)
+    replacement = PauseOrDrainRow("worker", "w", "ben", "", NOW + DAY)
+    host = PauseOrDrainRow("host", "w", "anna", "", NOW)
     for drain in (first, host, replacement):
         await store.transact(lambda tx, drain=drain: tx.suspensions.set(drain))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.suspensions.list_all()) == [host, replacement]
@@ -27,8 +27,8 @@ async def test_quarantine_replaces_previous_one(store: Store) -> None:
     first = [HostQuarantine(host, 1, 0, None, "why", NOW) for host in ("a", "b")]
     later = [HostQuarantine("b", 3, 1, NOW + DAY, "why not", NOW)]
     for changes in (
-        ChangeSet(workers=WorkerChanges(quarantines=first)),
-        ChangeSet(workers=WorkerChanges(quarantines=later, cleared_quarantines=["a"])),
+        ChangeSet(workers=WorkerFailureChanges(quarantines=first)),
+        ChangeSet(workers=WorkerFailureChanges(quarantines=later, cleared_quarantines=["a"])),
     ):
         await store.transact(lambda tx, changes=changes: tx.write(changes))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.workers.list_quarantines()) == later
@@ -49,12 +49,13 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
         return [(crash.n, crash.attempt) for crash in await store.read(lambda tx: tx.workers.list_crashes([1]))]
 
     assert await left(
-        ChangeSet(workers=WorkerChanges(crashes=crashes)), ChangeSet(workers=WorkerChanges(crashes=crashes[:2]))
+        ChangeSet(workers=WorkerFailureChanges(crashes=crashes)),
+        ChangeSet(workers=WorkerFailureChanges(crashes=crashes[:2])),
     ) == [
         (1, 1),
         (1, 2),
         (1, 3),
     ]
     assert await store.read(lambda tx: tx.workers.list_crashes([2])) == []
-    assert await left(ChangeSet(workers=WorkerChanges(revived=[InstanceId("b2")]))) == [(1, 1), (1, 3)]
-    assert await left(ChangeSet(workers=WorkerChanges(cleared_crash_counts=[RUN]))) == []
+    assert await left(ChangeSet(workers=WorkerFailureChanges(revived=[InstanceId("b2")]))) == [(1, 1), (1, 3)]
+    assert await left(ChangeSet(workers=WorkerFailureChanges(cleared_crash_counts=[RUN]))) == []

@@ -8,14 +8,14 @@ from tests.support.databases import DAY, NOW, RUN, StoreFactory, insert_tasks, m
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, LimitChanges, RunChanges
+from warrener.db.changes import ChangeSet, LimitUsageChanges, RunChanges
 from warrener.db.rows.limits import (
+    FairShareUsageRow,
     LimitedTaskCount,
-    LimitHolder,
     LimitHoldRow,
     LimitRow,
-    RetainedLimitRow,
-    ShareUsageRow,
+    RetainedLimitUnitsRow,
+    TaskUsingLimit,
     TokenBucketRow,
 )
 from warrener.scheduling.limits import LimitAllocation
@@ -48,8 +48,12 @@ async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
     ]
     assert await store.read(lambda tx: tx.limits.count_in_flight([1])) == [LimitedTaskCount(key, True, 1)]
     assert not await store.read(lambda tx: tx.limits.count_in_flight([2]))
-    assert await store.read(lambda tx: tx.limits.list_tasks([key], 9, in_flight=True)) == [LimitHolder(RUN, "t0", NOW)]
-    assert await store.read(lambda tx: tx.limits.list_tasks([key], 9, in_flight=False)) == [LimitHolder(RUN, "t1", NOW)]
+    assert await store.read(lambda tx: tx.limits.list_tasks([key], 9, in_flight=True)) == [
+        TaskUsingLimit(RUN, "t0", NOW)
+    ]
+    assert await store.read(lambda tx: tx.limits.list_tasks([key], 9, in_flight=False)) == [
+        TaskUsingLimit(RUN, "t1", NOW)
+    ]
     loaded = await store.read(lambda tx: tx.tasks.list_in_flight([1]))
     assert [(row.task_queue, row.limits) for row in loaded] == [("job", "licence,tape*2")]
 
@@ -88,14 +92,19 @@ async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_f
 
 
 async def test_retained_limits_and_holds_are_added_and_removed(store: Store) -> None:
-    stored, hold = RetainedLimitRow(RUN, 0, "tape", 2, 1, NOW), LimitHoldRow("h", "tape", 1, "anna", "", NOW, NOW + DAY)
-    await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(retained=[stored]))))
+    stored, hold = (
+        RetainedLimitUnitsRow(RUN, 0, "tape", 2, 1, NOW),
+        LimitHoldRow("h", "tape", 1, "anna", "", NOW, NOW + DAY),
+    )
+    await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(retained=[stored]))))
     await store.transact(lambda tx: tx.limits.add_hold(hold))
     assert await store.read(lambda tx: (tx.limits.list_retained([1]), tx.limits.list_retained([2]))) == ([stored], [])
-    await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(expired_holds=[hold._replace(until=NOW)]))))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(expired_holds=[hold._replace(until=NOW)])))
+    )
     assert await store.read(lambda tx: tx.limits.list_holds()) == [hold], "it was renewed meanwhile"
     await store.transact(
-        lambda tx: tx.write(ChangeSet(limits=LimitChanges(released=[stored[:3]], expired_holds=[hold])))
+        lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(released=[stored[:3]], expired_holds=[hold])))
     )
     assert await store.read(lambda tx: (tx.limits.list_retained(), tx.limits.list_holds())) == ([], [])
 
@@ -103,11 +112,11 @@ async def test_retained_limits_and_holds_are_added_and_removed(store: Store) -> 
 async def test_token_buckets_and_share_usage_are_replaced_and_purged(store: Store) -> None:
     bucket, usage = (
         TokenBucketRow("api", 0.5, NOW, NOW + DAY),
-        ShareUsageRow(TaskQueue("job"), "ada", "a", 1e9 + 0.25, NOW),
+        FairShareUsageRow(TaskQueue("job"), "ada", "a", 1e9 + 0.25, NOW),
     )
     for _ in range(2):
         await store.transact(lambda tx: tx.limits.save_buckets([bucket]))
-        await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitChanges(share_usage=[usage]))))
+        await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(share_usage=[usage]))))
     assert await store.read(lambda tx: tx.limits.get_buckets(["api", "other"])) == {"api": bucket}
     assert await store.read(
         lambda tx: (tx.limits.list_share_usage(NOW - DAY), tx.limits.list_share_usage(exclude_scheduler="a"))

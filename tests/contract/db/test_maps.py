@@ -8,20 +8,20 @@ from tests.support.databases import RUN, insert_tasks, make_run_row, make_task_r
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, MapChanges
-from warrener.db.rows.maps import MapItemsRow, MapRow
+from warrener.db.changes import ChangeSet, MapTaskChanges
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 
 
 async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
     active, empty, other_shard = (
-        MapRow(RUN, 0, 1, 5, 3),
-        MapRow(RUN, 1, 1, 8, 0, is_open=False),
-        MapRow(RUN, 2, 2, 9, 1),
+        MapTaskRow(RUN, 0, 1, 5, 3),
+        MapTaskRow(RUN, 1, 1, 8, 0, is_open=False),
+        MapTaskRow(RUN, 2, 2, 9, 1),
     )
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[active, empty, other_shard]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[active, empty, other_shard]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == [active]
     finished = replace(active, created=3, ended=3, failed=1, is_open=False)
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(updated=[finished]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(updated=[finished]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == []
     assert await store.read(lambda tx: tx.maps.load([finished.ref, other_shard.ref])) == {
         finished.ref: finished,
@@ -30,19 +30,19 @@ async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
 
 
 async def test_restarted_map_replaces_previous_one(store: Store) -> None:
-    for row in (MapRow(RUN, 0, 1, 5, 3, created=3, ended=3, failed=2, is_open=False), MapRow(RUN, 0, 1, 8, 4)):
-        await store.transact(lambda tx, row=row: tx.write(ChangeSet(maps=MapChanges(new=[row]))))  # type: ignore[misc]
+    for row in (MapTaskRow(RUN, 0, 1, 5, 3, created=3, ended=3, failed=2, is_open=False), MapTaskRow(RUN, 0, 1, 8, 4)):
+        await store.transact(lambda tx, row=row: tx.write(ChangeSet(maps=MapTaskChanges(new=[row]))))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.maps.load([row.ref])) == {row.ref: row}
 
 
 async def test_item_is_in_last_chunk_that_starts_at_or_before_it(store: Store) -> None:
-    parts = [MapItemsRow(RUN, 0, 0, "[1,2]"), MapItemsRow(RUN, 0, 2, "[3]"), MapItemsRow(RUN, 1, 1, "[9]")]
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new_items=parts))))
+    parts = [MapItemChunkRow(RUN, 0, 0, "[1,2]"), MapItemChunkRow(RUN, 0, 2, "[3]"), MapItemChunkRow(RUN, 1, 1, "[9]")]
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new_items=parts))))
     places = [await store.read(lambda tx, n=n: tx.maps.get_item_chunk(TaskRef(RUN, 0), n)) for n in range(4)]  # type: ignore[misc]
     assert places == [parts[0], parts[0], parts[1], parts[1]]
     assert await store.read(lambda tx: tx.maps.get_item_chunk(TaskRef(RUN, 1), 0)) is None
-    restarted = MapItemsRow(RUN, 0, 0, "[4,5]")
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new_items=[restarted]))))
+    restarted = MapItemChunkRow(RUN, 0, 0, "[4,5]")
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new_items=[restarted]))))
     assert await store.read(lambda tx: tx.maps.get_item_chunk(TaskRef(RUN, 0), 1)) == restarted
 
 
@@ -52,7 +52,9 @@ async def test_last_task_number_includes_numbers_reserved_for_items(store: Store
     await insert_tasks(store, *(make_task_row(RUN, n) for n in range(3)), make_task_row(other, 70))
     assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 2
     await store.transact(
-        lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[MapRow(RUN, 0, 1, 3, 4), MapRow(other, 0, 1, 3, 90)])))
+        lambda tx: tx.write(
+            ChangeSet(maps=MapTaskChanges(new=[MapTaskRow(RUN, 0, 1, 3, 4), MapTaskRow(other, 0, 1, 3, 90)]))
+        )
     )
     assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 6
 
@@ -61,10 +63,10 @@ async def test_map_progress_is_computed_from_its_items(store: Store) -> None:
     """Items from before an operator retried the map are not counted, and a map without items is omitted."""
     states = [TaskState.FAILED, TaskState.SUCCEEDED, TaskState.SUCCEEDED, TaskState.READY]
     items = [make_task_row(RUN, n, parent=0, state=state, output=f"{n}") for n, state in enumerate(states, start=2)]
-    row = MapRow(RUN, 0, 1, first=3, size=9, created=3)
+    row = MapTaskRow(RUN, 0, 1, first=3, size=9, created=3)
     await insert_tasks(store, make_task_row(RUN, 0, state=TaskState.DEFERRED), make_task_row(RUN, 1), *items)
-    others = [MapRow(RUN, 1, 1, 12, 2), MapRow(RUN, 9, 1, 14, 0)]
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[row, *others]))))
+    others = [MapTaskRow(RUN, 1, 1, 12, 2), MapTaskRow(RUN, 9, 1, 14, 0)]
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[row, *others]))))
     assert await store.read(lambda tx: tx.maps.get_progress(RUN)) == {0: (9, {"succeeded": 2, "ready": 1}), 1: (2, {})}
     assert await store.read(lambda tx: tx.maps.list_item_results(row)) == [
         (3, TaskState.SUCCEEDED, "3"),

@@ -17,9 +17,9 @@ from tests.support.servers.proxy import FaultyProxy
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
 from warrener.db import migrations
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import AttemptChanges, ChangeSet, MessageChanges, RunChanges
+from warrener.db.changes import AttemptChanges, BrokerMessageChanges, ChangeSet, RunChanges
 from warrener.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlDriver
-from warrener.db.rows.diagnostics import DeadLetterRow, StaleReportRow
+from warrener.db.rows.logs_and_messages import DeadLetterRow, StaleReportRow
 from warrener.db.store import open_store
 from warrener.db.tables import installation, metadata, shards
 
@@ -186,7 +186,7 @@ async def test_sqlite_file_shrinks_after_purge(tmp_path: Path) -> None:
     dead_letters = [
         DeadLetterRow(0, f"m{n}", "no", "x", "k", "t", b"x" * 40_000, {}, NOW - 5 * DAY) for n in range(100)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=dead_letters))))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=dead_letters))))
     for _ in range(4):
         await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW, 500))
     await store.close()  # Closing the store merges the write-ahead log into the database file.

@@ -13,21 +13,25 @@ from warrener.broker.base import Message
 from warrener.core.errors import StoreRejectedError
 from warrener.core.ids import TaskRef
 from warrener.db.base import Store
-from warrener.db.changes import AttemptChanges, ChangeSet, CommandChanges, MessageChanges
-from warrener.db.rows.commands import AuditEntry, NewRunCommand
+from warrener.db.changes import AttemptChanges, BrokerMessageChanges, ChangeSet, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
-from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
-from warrener.db.rows.tasks import RunTimeRow
+from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
+from warrener.db.rows.tasks import TaskDurationRow
 
 
 async def test_inbox_remembers_handled_messages_until_purged(store: Store) -> None:
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(handled=[("a", NOW), ("b", NOW)]))))
     await store.transact(
-        lambda tx: tx.write(ChangeSet(messages=MessageChanges(handled=[("c", NOW + timedelta(days=1))])))
+        lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(handled=[("a", NOW), ("b", NOW)])))
+    )
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(handled=[("c", NOW + timedelta(days=1))])))
     )
     assert await store.read(lambda tx: tx.messages.filter_handled(["a", "c", "d"])) == {"a", "c"}
     with pytest.raises(StoreRejectedError):
-        await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(handled=[("d", NOW), ("a", NOW)]))))
+        await store.transact(
+            lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(handled=[("d", NOW), ("a", NOW)])))
+        )
     assert await store.transact(lambda tx: tx.messages.purge_inbox(NOW + timedelta(hours=1), 1)) == 1
     assert await store.transact(lambda tx: tx.messages.purge_inbox(NOW + timedelta(hours=1), 100)) == 1
     assert await store.read(lambda tx: tx.messages.filter_handled(["a", "b", "c", "d"])) == {"c"}
@@ -46,9 +50,11 @@ async def test_outbox_keeps_messages_until_sent(store: Store) -> None:
         headers={"a": "b"},
     )
     other = Message("x", "key", "dispatches/1", b"", "m2")
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(outgoing=[(1, message), (2, other)]))))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(outgoing=[(1, message), (2, other)])))
+    )
     assert await store.read(lambda tx: tx.messages.list_unsent([0, 1], 10)) == [message]
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(sent_ids=["m1", "none"]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(sent_ids=["m1", "none"]))))
     assert await store.read(lambda tx: tx.messages.list_unsent([1, 2], 10)) == [other]
 
 
@@ -75,12 +81,12 @@ async def test_pending_commands_are_listed_in_order(store: Store) -> None:
     for run, what in ((RUN, "cancel"), (other_shard_run, "cancel"), (RUN, "rerun")):
         await store.transact(
             lambda tx, run=run, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, NOW)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, NOW)]))
             )
         )
     found = await store.read(lambda tx: tx.commands.list_pending([1], 10))
     assert [(item.run, item.action) for item in found] == [(RUN, "cancel"), (RUN, "rerun")]
-    await store.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(done=[found[0].id]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(done=[found[0].id]))))
     assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
     assert [row.run for row in await store.read(lambda tx: tx.commands.list_by_run(other_shard_run))] == [
         other_shard_run
@@ -88,16 +94,16 @@ async def test_pending_commands_are_listed_in_order(store: Store) -> None:
 
 
 async def test_audit_entries_are_listed_per_run(store: Store) -> None:
-    cancel = AuditEntry(RUN, "cancel", NOW, "ada", "too slow", '{"everything":true}')
-    late = AuditEntry(RUN, "skip", NOW, problem="it was over")
-    for one in (cancel, AuditEntry(make_run_row().id, "rerun", NOW), late):
-        await store.transact(lambda tx, one=one: tx.write(ChangeSet(commands=CommandChanges(audit_entries=[one]))))  # type: ignore[misc]
+    cancel = RunAuditEntry(RUN, "cancel", NOW, "ada", "too slow", '{"everything":true}')
+    late = RunAuditEntry(RUN, "skip", NOW, problem="it was over")
+    for one in (cancel, RunAuditEntry(make_run_row().id, "rerun", NOW), late):
+        await store.transact(lambda tx, one=one: tx.write(ChangeSet(commands=RunCommandChanges(audit_entries=[one]))))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.commands.list_audit_entries(RUN)) == [cancel, late]
 
 
 async def test_dead_letters_are_trimmed_to_newest_by_count_and_size(store: Store) -> None:
     messages = [DeadLetterRow(0, f"m{n}", "bad", "x", "y", "k", b"12345", {}, NOW) for n in range(4)]
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=messages))))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=messages))))
 
     async def stored(maximum: int, max_bytes: int) -> list[str]:
         await store.transact(lambda tx: tx.diagnostics.trim_dead_letters(maximum, max_bytes))
@@ -113,7 +119,7 @@ async def test_stale_reports_and_dead_letters_round_trip(store: Store) -> None:
     stale_report = StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)
     dead_letters = DeadLetterRow(0, "m1", "bad", "x", "y", "k", b"\x00", {"a": "b"}, NOW, "flora")
     for _ in range(2):
-        await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[dead_letters]))))
+        await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=[dead_letters]))))
     await store.transact(lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(stale_reports=[stale_report]))))
     assert await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(RUN, 0))) == [stale_report]
     (found,) = await store.read(lambda tx: tx.diagnostics.list_dead_letters(10))
@@ -154,9 +160,9 @@ async def test_newest_targets_file_is_returned(store: Store) -> None:
 
 async def test_run_times_are_saved_overwritten_and_purged(store: Store) -> None:
     later = NOW + timedelta(days=2)
-    old = [RunTimeRow("w", "b", 2.5, NOW), RunTimeRow("w", "a", 1, NOW), RunTimeRow("v", "a", 9, NOW)]
+    old = [TaskDurationRow("w", "b", 2.5, NOW), TaskDurationRow("w", "a", 1, NOW), TaskDurationRow("v", "a", 9, NOW)]
     await store.transact(lambda tx: tx.run_times.save(old))
-    await store.transact(lambda tx: tx.run_times.save([RunTimeRow("w", "a", 0.1, later)]))
+    await store.transact(lambda tx: tx.run_times.save([TaskDurationRow("w", "a", 0.1, later)]))
     await store.transact(lambda tx: tx.run_times.save([]))
     assert await store.read(lambda tx: tx.run_times.get_means("w", 10)) == {"a": 0.1, "b": 2.5}
     assert await store.read(lambda tx: tx.run_times.get_means("w", 1)) == {"a": 0.1}

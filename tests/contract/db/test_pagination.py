@@ -11,10 +11,10 @@ from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, insert_tasks, mak
 from warrener.core.errors import FencedError
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, MapChanges, RunChanges, TaskChanges
-from warrener.db.rows.maps import MapRow
-from warrener.db.rows.runs import DefinitionRow
-from warrener.db.rows.tasks import ChangeCursor, TaskChange, TaskFilter, TaskStateCount
+from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
+from warrener.db.rows.map_tasks import MapTaskRow
+from warrener.db.rows.runs import WorkflowDefinitionRow
+from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskChangeCursor, TaskFilter, TaskStateCount
 from warrener.db.scheduling_keys import encode_scheduling_key
 from warrener.db.tables import restore_points, tasks
 from warrener.scheduling.task_policy import parse_policy
@@ -25,7 +25,7 @@ async def page(store: Store, **which: Any) -> tuple[list[int], int | None]:
     return [row.n for row in rows], following
 
 
-async def last(store: Store) -> ChangeCursor:
+async def last(store: Store) -> TaskChangeCursor:
     return await store.read(lambda tx: tx.tasks.get_change_cursor(RUN))
 
 
@@ -33,8 +33,8 @@ async def write(store: Store, changes: ChangeSet) -> None:
     await store.apply(lambda _: (None, changes))
 
 
-def failing(n: int) -> list[TaskChange]:
-    return [TaskChange(make_task_row(RUN, n, state=TaskState.FAILED), TaskState.READY, 0)]
+def failing(n: int) -> list[ConditionalTaskUpdate]:
+    return [ConditionalTaskUpdate(make_task_row(RUN, n, state=TaskState.FAILED), TaskState.READY, 0)]
 
 
 async def test_pages_follow_each_other_without_gaps(store: Store) -> None:
@@ -56,7 +56,9 @@ async def test_group_contains_tasks_that_name_it_or_current_items_of_map(store: 
     named = [make_task_row(RUN, n, policy=parse_policy(policy)) for n, policy in enumerate(policies)]
     await write(
         store,
-        ChangeSet(tasks=TaskChanges(new=[*named, *items]), maps=MapChanges(new=[MapRow(RUN, 0, 1, first=4, size=2)])),
+        ChangeSet(
+            tasks=TaskChanges(new=[*named, *items]), maps=MapTaskChanges(new=[MapTaskRow(RUN, 0, 1, first=4, size=2)])
+        ),
     )
     members = {"": [0, 1, 2, 4, 5], "a%": [0, 4, 5], "A%": [1], "t0": [4, 5]}
     groups = await store.read(lambda tx: tx.tasks.count_by_group(RUN))
@@ -101,7 +103,7 @@ async def test_task_inserted_without_change_number_can_be_read_and_updated(store
 async def test_backup_restore_and_archive_restore_each_start_new_era(store: Store) -> None:
     run = make_run_row(state="failed", tasks=1, finished_at=NOW - DAY)
     definition, task = (
-        DefinitionRow("d", "w", "1", "{}", NOW),
+        WorkflowDefinitionRow("d", "w", "1", "{}", NOW),
         make_task_row(run.id, state=TaskState.FAILED, owner=run.owner),
     )
     await write(store, ChangeSet(runs=RunChanges(definitions=[definition], new=[run]), tasks=TaskChanges(new=[task])))

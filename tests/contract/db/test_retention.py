@@ -13,15 +13,22 @@ import pytest
 
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, make_run_row, make_task_row
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import RunKey, TaskRef
+from warrener.core.ids import RunIdempotencyKey, TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import AttemptChanges, ChangeSet, CommandChanges, MessageChanges, RunChanges, TaskChanges
-from warrener.db.rows.commands import NewRunCommand
-from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.changes import (
+    AttemptChanges,
+    BrokerMessageChanges,
+    ChangeSet,
+    RunChanges,
+    RunCommandChanges,
+    TaskChanges,
+)
+from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.retention import ArchiveRow
-from warrener.db.rows.runs import DefinitionRow, RunFilter, RunRow, build_annotations
-from warrener.db.rows.tasks import AttemptRow, UsageRow
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.db.rows.runs import RunFilter, RunRow, WorkflowDefinitionRow, build_annotations
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow
 from warrener.db.store import open_store
 
 
@@ -32,7 +39,7 @@ async def add_finished_run(store: Store, key: str, days: int, tasks: int = 3, **
     numbers = range(tasks)
     changes = ChangeSet(
         runs=RunChanges(
-            definitions=[DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)],
+            definitions=[WorkflowDefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)],
             new=[run],
             annotations=build_annotations(run.id, ["nightly"], "why"),
         ),
@@ -41,8 +48,8 @@ async def add_finished_run(store: Store, key: str, days: int, tasks: int = 3, **
             new_needs=[(run.id, 0, n, None) for n in numbers[1:]],
         ),
         attempts=AttemptChanges(
-            ended=[AttemptRow(run.id, n, 1, "retry", "w", NOW, None, NOW) for n in numbers],
-            usage=[UsageRow(run.id, n, 1, "{}") for n in numbers],
+            ended=[EndedAttemptRow(run.id, n, 1, "retry", "w", NOW, None, NOW) for n in numbers],
+            usage=[AttemptUsageRow(run.id, n, 1, "{}") for n in numbers],
             logs=[LogChunkRow(run.id, n, 1, "stdout", 0, "hello") for n in numbers],
             stale_reports=[StaleReportRow(run.id, n, 1, "w", "late", "{}", NOW) for n in numbers],
         ),
@@ -113,7 +120,11 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
 
     def add_run(tx: Transaction) -> None:
         tx.write(
-            ChangeSet(runs=RunChanges(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new=[make_run_row("new")]))
+            ChangeSet(
+                runs=RunChanges(
+                    definitions=[WorkflowDefinitionRow("d", "w", "1", "{}", NOW)], new=[make_run_row("new")]
+                )
+            )
         )
         run_written.set()
         time.sleep(0.5)  # The other transaction tries to delete the definition in the meantime.
@@ -126,7 +137,7 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
 async def test_key_of_deleted_run_can_be_reused(store: Store) -> None:
     await add_finished_run(store, "k", 3)
     await delete_expired_runs(store, NOW, 500)
-    assert await store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", "k")])) == {}
+    assert await store.read(lambda tx: tx.runs.get_by_keys([RunIdempotencyKey("me", "k")])) == {}
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k")]))))
 
 
@@ -221,7 +232,8 @@ async def test_old_stale_reports_and_dead_letters_are_purged(store: Store) -> No
     await store.transact(
         lambda tx: tx.write(
             ChangeSet(
-                attempts=AttemptChanges(stale_reports=stale_reports), messages=MessageChanges(dead_letters=dead_letters)
+                attempts=AttemptChanges(stale_reports=stale_reports),
+                messages=BrokerMessageChanges(dead_letters=dead_letters),
             )
         )
     )
@@ -241,7 +253,7 @@ async def test_run_with_pending_command_is_not_deleted(store: Store) -> None:
     found = await store.read(lambda tx: tx.retention.find_expired_rows(finished.shard, later, 9))
     assert {row.run for row in found} == {finished.id}
     await store.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(finished.id, "rerun", NOW)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(finished.id, "rerun", NOW)])))
     )
     assert not await store.read(lambda tx: tx.retention.find_expired_rows(finished.shard, later, 9))
     await store.transact(lambda tx: tx.retention.delete_rows(found, later))

@@ -11,11 +11,11 @@ import pytest
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import RunKey, TaskRef, get_creation_key, new_run_id
-from warrener.core.sites import SiteLocation
+from warrener.core.ids import RunIdempotencyKey, TaskRef, get_creation_key, new_run_id
+from warrener.core.site_location import SiteLocation
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
-from warrener.db.rows.runs import DefinitionRow, RunFilter, build_annotations
+from warrener.db.rows.runs import RunFilter, WorkflowDefinitionRow, build_annotations
 
 _rng = Random(1)
 
@@ -56,8 +56,14 @@ async def test_second_run_with_same_key_is_rejected(store: Store) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[first]))))
     with pytest.raises(StoreRejectedError):
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("other"), second]))))
-    names = [RunKey("me", "k"), RunKey("me", "other"), RunKey("me", "none"), RunKey("you", "k"), RunKey("me", "k", "x")]
-    assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunKey("me", "k"): first}
+    names = [
+        RunIdempotencyKey("me", "k"),
+        RunIdempotencyKey("me", "other"),
+        RunIdempotencyKey("me", "none"),
+        RunIdempotencyKey("you", "k"),
+        RunIdempotencyKey("me", "k", "x"),
+    ]
+    assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunIdempotencyKey("me", "k"): first}
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k", owner="you")]))))
 
 
@@ -81,14 +87,14 @@ async def test_rejection_error_does_not_leak_submitted_values(store: Store) -> N
 async def test_any_number_of_keys_can_be_queried_in_one_call(store: Store) -> None:
     row = make_run_row("k7")
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[row]))))
-    names = [RunKey("me", f"k{number}") for number in range(40_000)]
-    assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunKey("me", "k7"): row}
+    names = [RunIdempotencyKey("me", f"k{number}") for number in range(40_000)]
+    assert await store.read(lambda tx: tx.runs.get_by_keys(names)) == {RunIdempotencyKey("me", "k7"): row}
     ids = [new_run_id(NOW, 1, _rng) for _ in range(40_000)]
     assert await store.read(lambda tx: tx.runs.load([*ids, row.id])) == {row.id: row}
 
 
 async def test_definition_is_stored_once(store: Store) -> None:
-    one = DefinitionRow("d", "w", "1", '{"a":1}', NOW)
+    one = WorkflowDefinitionRow("d", "w", "1", '{"a":1}', NOW)
     for _ in range(2):
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[one, one]))))
     assert await store.read(lambda tx: tx.runs.get_definition("d")) == '{"a":1}'
@@ -103,7 +109,7 @@ async def test_accepted_runs_are_listed_oldest_first_with_their_definition(store
     rows.append(make_run_row("running", state="running"))
 
     def work(tx: Transaction) -> None:
-        tx.write(ChangeSet(runs=RunChanges(definitions=[DefinitionRow("d", "w", "1", "text", NOW)])))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[WorkflowDefinitionRow("d", "w", "1", "text", NOW)])))
         tx.write(ChangeSet(runs=RunChanges(new=rows[::-1])))
 
     await store.transact(work)
@@ -119,8 +125,8 @@ async def test_list_accepted_limits_total_definition_size_and_omits_long_ones(st
         make_run_row(str(n), id=new_run_id(NOW + timedelta(seconds=n), 1, _rng), digest=f"d{n % 2}") for n in range(90)
     ]
     definitions = [
-        DefinitionRow("d0", "w", "1", "x" * 5_000_000, NOW),
-        DefinitionRow("d1", "w", "1", "x" * 250_000, NOW),
+        WorkflowDefinitionRow("d0", "w", "1", "x" * 5_000_000, NOW),
+        WorkflowDefinitionRow("d1", "w", "1", "x" * 250_000, NOW),
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=definitions, new=rows))))
     found = await store.read(lambda tx: tx.runs.list_accepted([1], 100))

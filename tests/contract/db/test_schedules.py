@@ -13,11 +13,11 @@ from warrener.core.ids import new_run_id
 from warrener.core.timezones import get_timezone
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
-from warrener.db.rows.runs import DefinitionRow
-from warrener.db.rows.schedules import BackfillRow, DeploymentRow, new_occurrence
+from warrener.db.rows.runs import WorkflowDefinitionRow
+from warrener.db.rows.schedules import BackfillRow, WorkflowDeploymentRow, new_occurrence
 
 NAME = "default/w"
-FIRST = DeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
+FIRST = WorkflowDeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
 TIMES = [NOW.replace(microsecond=0) + n * timedelta(hours=5) for n in range(6)]
 OCCURRENCES = [new_occurrence(FIRST, item, get_timezone("UTC"), NOW) for item in TIMES]
 
@@ -51,7 +51,8 @@ async def test_scheduler_does_not_overwrite_concurrent_operator_changes(store: S
 
 async def test_deployed_definition_is_retained_without_runs(store: Store) -> None:
     await write(
-        store, ChangeSet(runs=RunChanges(definitions=[DefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"]))
+        store,
+        ChangeSet(runs=RunChanges(definitions=[WorkflowDefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"])),
     )
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "e"])) == 1

@@ -9,7 +9,7 @@ import pytest
 from tests.support.databases import POSTGRESQL, SHARDS, StoreFactory
 from warrener.core.errors import FencedError
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.shards import SchedulerRow
+from warrener.db.rows.shards import SchedulerHeartbeatRow
 
 
 async def test_acquiring_shard_fences_previous_leader(store: Store) -> None:
@@ -67,15 +67,15 @@ async def test_scheduler_heartbeats_are_recorded(store: Store) -> None:
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("two", "l1"))
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("one", "l1"))
     assert await store.read(lambda tx: tx.schedulers.list_all()) == [
-        SchedulerRow("one", "l1", 1),
-        SchedulerRow("two", "l1", 1),
+        SchedulerHeartbeatRow("one", "l1", 1),
+        SchedulerHeartbeatRow("two", "l1", 1),
     ]
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("two", "l1"))
     # The scheduler has restarted with a new instance ID.
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("one", "l2"))
     assert await store.read(lambda tx: tx.schedulers.list_all()) == [
-        SchedulerRow("one", "l2", 2),
-        SchedulerRow("two", "l1", 2),
+        SchedulerHeartbeatRow("one", "l2", 2),
+        SchedulerHeartbeatRow("two", "l1", 2),
     ]
 
 

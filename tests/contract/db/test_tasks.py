@@ -13,9 +13,9 @@ from warrener.core.errors import FencedError
 from warrener.core.ids import RunId, TaskRef, get_run_shard, new_run_id
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.base import Store
-from warrener.db.changes import AttemptChanges, ChangeSet, MapChanges, TaskChanges
-from warrener.db.rows.maps import MapItemsRow, MapRow
-from warrener.db.rows.tasks import AttemptRow, TaskChange, TaskRow, UsageRow
+from warrener.db.changes import AttemptChanges, ChangeSet, MapTaskChanges, TaskChanges
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate, EndedAttemptRow, TaskRow
 from warrener.scheduling.ordering import NEVER, get_aged_level, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
@@ -35,7 +35,7 @@ async def test_failed_guard_rolls_back_all_changes(store: Store) -> None:
     first, second = make_task_row(RUN, 0), make_task_row(RUN, 1)
     await insert_tasks(store, first, second)
     first.state = second.state = TaskState.DISPATCHED
-    changes = [TaskChange(first, TaskState.READY, 0), TaskChange(second, TaskState.READY, 7)]
+    changes = [ConditionalTaskUpdate(first, TaskState.READY, 0), ConditionalTaskUpdate(second, TaskState.READY, 7)]
     with pytest.raises(FencedError, match="another process"):
         await store.transact(lambda tx: tx.write(ChangeSet(tasks=TaskChanges(updated=changes))))
     assert {row.state for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))} == {TaskState.READY}
@@ -48,7 +48,7 @@ async def test_task_round_trips(store: Store) -> None:
     row.ready_at = row.queued_at = row.due_at = row.dispatched_at = row.started_at = row.finished_at = NOW
     row.cause, row.message, row.exit_code, row.output = "exit", 'it\'s ☃ "so"', -9, '{"a":"\\u0000"}'
     await store.transact(
-        lambda tx: tx.write(ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, TaskState.READY, 0)])))
+        lambda tx: tx.write(ChangeSet(tasks=TaskChanges(updated=[ConditionalTaskUpdate(row, TaskState.READY, 0)])))
     )
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
     assert {name: getattr(found, name) for name in TaskRow.__slots__} == {
@@ -57,7 +57,7 @@ async def test_task_round_trips(store: Store) -> None:
     row.spec = '{"x":1}'
     await store.transact(
         lambda tx: tx.write(
-            ChangeSet(tasks=TaskChanges(updated=[TaskChange(row, TaskState.FAILED, 3, spec_changed=True)]))
+            ChangeSet(tasks=TaskChanges(updated=[ConditionalTaskUpdate(row, TaskState.FAILED, 3, spec_changed=True)]))
         )
     )
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
@@ -66,10 +66,10 @@ async def test_task_round_trips(store: Store) -> None:
 
 async def test_latest_usage_of_each_attempt_is_stored(store: Store) -> None:
     first, last = (
-        UsageRow(RUN, 0, 1, None, '{"fraction":0.5}'),
-        UsageRow(RUN, 0, 1, '{"cpu_s":1.5}', '{"fraction":0.7}'),
+        AttemptUsageRow(RUN, 0, 1, None, '{"fraction":0.5}'),
+        AttemptUsageRow(RUN, 0, 1, '{"cpu_s":1.5}', '{"fraction":0.7}'),
     )
-    next_, other = UsageRow(RUN, 0, 2, '{"cpu_s":2.5}'), UsageRow(RUN, 1, 1, "{}")
+    next_, other = AttemptUsageRow(RUN, 0, 2, '{"cpu_s":2.5}'), AttemptUsageRow(RUN, 1, 1, "{}")
     for rows in ([first, other], [last, next_]):
         await store.transact(lambda tx, rows=rows: tx.write(ChangeSet(attempts=AttemptChanges(usage=rows))))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.tasks.list_usage([TaskRef(RUN, 0)])) == [last, next_]
@@ -271,7 +271,7 @@ async def test_timestamps_written_by_fast_clock_are_corrected(store: Store) -> N
         make_task_row(RUN, 3, **retry, due_at=later),
         make_task_row(RUN, 4, ready_at=soon, due_at=later, shard=2),
     ]
-    ended = [AttemptRow(RUN, n, 1, "retry", "w", NOW, None, at) for n, at in ((2, soon), (3, NOW))]
+    ended = [EndedAttemptRow(RUN, n, 1, "retry", "w", NOW, None, at) for n, at in ((2, soon), (3, NOW))]
     await store.transact(
         lambda tx: tx.write(ChangeSet(tasks=TaskChanges(new=rows), attempts=AttemptChanges(ended=ended)))
     )
@@ -295,18 +295,20 @@ async def test_task_results_and_numbers_are_looked_up(store: Store) -> None:
 
 
 async def test_finished_attempts_are_listed_in_order(store: Store) -> None:
-    rows = [AttemptRow(RUN, 0, n, "retry", "w", NOW, None, NOW, "exit", "no", 1) for n in (2, 1)]
+    rows = [EndedAttemptRow(RUN, 0, n, "retry", "w", NOW, None, NOW, "exit", "no", 1) for n in (2, 1)]
     await store.transact(lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(ended=rows))))
     assert await store.read(lambda tx: tx.tasks.list_attempts(TaskRef(RUN, 0))) == rows[::-1]
 
 
 async def test_new_item_list_replaces_previous_one(store: Store) -> None:
     map_ = TaskRef(RUN, 7)
-    before = [MapItemsRow(RUN, 7, first, "[1, 2]") for first in (0, 2, 4)]
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new_items=before))))
+    before = [MapItemChunkRow(RUN, 7, first, "[1, 2]") for first in (0, 2, 4)]
+    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new_items=before))))
     assert sorted(await store.read(lambda tx: tx.maps.list_chunk_starts(map_))) == [0, 2, 4]
-    after = [MapItemsRow(RUN, 7, 0, "[3, 4, 5, 6]"), MapItemsRow(RUN, 7, 4, "[7]")]
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new_items=after, removed_items=[(RUN, 7, 2)]))))
+    after = [MapItemChunkRow(RUN, 7, 0, "[3, 4, 5, 6]"), MapItemChunkRow(RUN, 7, 4, "[7]")]
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new_items=after, removed_items=[(RUN, 7, 2)])))
+    )
     assert [
         await store.read(lambda tx, location=location: tx.maps.get_item_chunk(map_, location)) for location in (0, 3, 4)
     ] == [
@@ -318,7 +320,7 @@ async def test_new_item_list_replaces_previous_one(store: Store) -> None:
 
 async def test_maps_are_found_among_all_tasks_of_large_run(store: Store) -> None:
     await store.transact(
-        lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[MapRow(RUN, 7, get_run_shard(RUN), 100_000, 3)])))
+        lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[MapTaskRow(RUN, 7, get_run_shard(RUN), 100_000, 3)])))
     )
     refs = [TaskRef(RUN, n) for n in range(100_000)]
     assert list(await store.read(lambda tx: tx.maps.load(refs))) == [TaskRef(RUN, 7)]

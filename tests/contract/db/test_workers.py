@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Store
 from warrener.db.rows.workers import WORKER_RETENTION, WorkerRow
 from warrener.messages.heartbeats import Heartbeat, HostAttributes

@@ -18,7 +18,7 @@ from warrener.targets.failover import FailoverLeaseDirectory
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_plugins.testing.targets import (
     ENV,
-    FailoverSuite,
+    FailoverStoreTestSuite,
     WorkerFactory,
     shell,
     start_job,
@@ -37,7 +37,7 @@ def make_slurm_worker(directory: Path) -> tuple[Target, FailoverStore]:
     return make_batch_target(directory, get_shared_slurm().env, failover_dir=store), store
 
 
-class TestFailover(FailoverSuite):
+class TestFailover(FailoverStoreTestSuite):
     @pytest.fixture(
         params=[
             pytest.param(make_ssh_worker, marks=pytest.mark.ssh),

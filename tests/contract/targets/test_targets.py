@@ -16,7 +16,7 @@ import pytest
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
 from warrener.targets.local import LocalTarget
-from warrener_plugins.testing.targets import TargetSuite, TargetTestbed
+from warrener_plugins.testing.targets import TargetTestbed, TargetTestSuite
 
 
 @asynccontextmanager
@@ -86,7 +86,7 @@ MARKS = {"slurm": [pytest.mark.slurm], "ssh": [pytest.mark.ssh], "slurm over ssh
 """The servers that each target needs."""
 
 
-class TestTargets(TargetSuite):
+class TestTargets(TargetTestSuite):
     @pytest.fixture(params=[pytest.param(name, marks=MARKS.get(name, ())) for name in TARGETS])
     async def testbed(self, request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[TargetTestbed]:
         async with TARGETS[request.param](tmp_path) as testbed:

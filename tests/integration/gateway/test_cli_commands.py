@@ -21,14 +21,14 @@ from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, MessageChanges
-from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.db.changes import BrokerMessageChanges, ChangeSet
+from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.workers import WorkerRow
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import MessageBody, encode
-from warrener.messages.control import AutoscalerStatus, MemberInfo, MembershipUpdate
+from warrener.messages.control import AutoscalerStatus, GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
 from warrener_services.cli.__main__ import app
 
@@ -73,7 +73,10 @@ async def test_workers_command_lists_workers_and_shows_details(
     run_cli: CliInvoker, client: AsyncClient, settings: Settings, store: Store
 ) -> None:
     assert "No worker has reported" in (await run_cli("workers")).stdout
-    seen = [MemberInfo(name="node1", status="alive", address="10.0.0.1"), MemberInfo(name="node2", status="failed")]
+    seen = [
+        GossipMemberInfo(name="node1", status="alive", address="10.0.0.1"),
+        GossipMemberInfo(name="node2", status="failed"),
+    ]
     await publish_message(settings, "member", MembershipUpdate(members=seen, is_snapshot=True))
     row = WorkerRow.from_heartbeat(BEAT, await store.now())
     await store.transact(lambda tx: tx.workers.save([row]))
@@ -144,7 +147,7 @@ async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: CliInvoker,
         DeadLetterRow(0, f"m{n}", "three strikes", "warrener.control", "wake", "wake/1", b"{}", {"x": "y"}, NOW)
         for n in range(2)
     ]
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=dead_letters))))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=dead_letters))))
     assert "three strikes" in (await run_cli("admin", "dead-letters", "list")).stdout
     number = str(parse_json_output(await run_cli("admin", "dead-letters", "list", "--json"))[0]["id"])
     displayed = (await run_cli("admin", "dead-letters", "show", number)).stdout

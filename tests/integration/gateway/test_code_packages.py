@@ -21,7 +21,7 @@ from warrener.db.backup import back_up_store, restore_store
 from warrener.db.base import Store
 from warrener.db.store import open_store
 from warrener.fs.code_package import CodePackage, build_package
-from warrener.messages.dispatches import CodePackageAddress
+from warrener.messages.dispatches import CodePackageDownloadLink
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 
 DATA = os.urandom(700_000)
@@ -34,9 +34,9 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path / "code"
 
 
-async def make_signed_address(store: Store, digest: str, within_s: int = 600) -> CodePackageAddress:
+async def make_signed_address(store: Store, digest: str, within_s: int = 600) -> CodePackageDownloadLink:
     row, until_s = await store.read(lambda tx: tx.packages.get_complete(digest)), int(time.time()) + within_s
-    return CodePackageAddress(chunks=len(row.chunks), until_s=until_s, signature=row.sign(until_s))
+    return CodePackageDownloadLink(chunks=len(row.chunks), until_s=until_s, signature=row.sign(until_s))
 
 
 @pytest.mark.parametrize("database", sample(["sqlite", POSTGRESQL], 1))

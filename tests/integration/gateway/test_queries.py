@@ -22,11 +22,11 @@ from warrener.core.errors import (
     WarrenerError,
 )
 from warrener.core.ids import get_creation_key
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Store
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.base import encode
-from warrener.messages.events import EventBatch, StateChangeEvent
+from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
 from warrener.messages.heartbeats import Heartbeat
 
 
@@ -100,8 +100,8 @@ async def _publish_event(settings: Settings, run_id: str) -> None:
 
     broker = open_broker(settings.broker, name="scheduler")
     event = StateChangeEvent(run=run_id, owner="ada", state="failed", at=NOW)
-    body = encode(EventBatch(events=[event]))
-    await broker.publish(Message(EVENTS_EXCHANGE, "runs", EventBatch.KIND, body, "m1", mandatory=False))
+    body = encode(StateChangeEventBatch(events=[event]))
+    await broker.publish(Message(EVENTS_EXCHANGE, "runs", StateChangeEventBatch.KIND, body, "m1", mandatory=False))
     await broker.close()
 
 

@@ -15,8 +15,8 @@ from sqlalchemy import NullPool, create_engine
 from tests.support.gateway import WORKFLOW
 from warrener import AsyncClient, InvalidRequestError, UnavailableError
 from warrener.messages.signing import create_keys, read_submit_key
-from warrener_plugins.relay.delivery import RelayResult, SubmissionTable, deliver_pending
-from warrener_plugins.relay.submissions import TransactionalSubmitter
+from warrener_plugins.relay.submission_outbox import RelayedSubmissionResult, SubmissionOutboxTable, deliver_pending
+from warrener_plugins.relay.transactional_submitter import TransactionalSubmitter
 
 
 @pytest.fixture
@@ -27,13 +27,13 @@ def submissions(tmp_path: Path) -> TransactionalSubmitter:
 
 @pytest.fixture
 async def shop(tmp_path: Path) -> AsyncIterator[sqlite3.Connection]:
-    await SubmissionTable(f"sqlite:///{tmp_path}/shop").create()
+    await SubmissionOutboxTable(f"sqlite:///{tmp_path}/shop").create()
     with closing(sqlite3.connect(tmp_path / "shop")) as connection:
         yield connection
 
 
-async def run_relay(client: AsyncClient, directory: Path, url: str = "") -> list[RelayResult]:
-    async with SubmissionTable(url or f"sqlite:///{directory}/shop") as table:
+async def run_relay(client: AsyncClient, directory: Path, url: str = "") -> list[RelayedSubmissionResult]:
+    async with SubmissionOutboxTable(url or f"sqlite:///{directory}/shop") as table:
         return [item async for item in deliver_pending(table, client, read_submit_key(directory))]
 
 
@@ -73,7 +73,7 @@ async def test_forged_and_rejected_rows_are_marked_failed_and_block_no_others(
                 submissions.submit(shop, WORKFLOW, **wrong)
     assert [bool(item.error) for item in await run_relay(client, tmp_path)] == [True, True, True, False]
     assert await run_relay(client, tmp_path) == []
-    await SubmissionTable(f"sqlite:///{tmp_path}/shop").retry_failed()
+    await SubmissionOutboxTable(f"sqlite:///{tmp_path}/shop").retry_failed()
     assert len(await run_relay(client, tmp_path)) == 3
     assert await list_run_keys(client) == ["good"]
 
@@ -82,7 +82,7 @@ async def test_forged_and_rejected_rows_are_marked_failed_and_block_no_others(
 async def test_late_commit_is_relayed_and_two_relays_create_no_duplicates(
     client: AsyncClient, submissions: TransactionalSubmitter, postgresql_url: str, tmp_path: Path
 ) -> None:
-    async with SubmissionTable(postgresql_url) as table:
+    async with SubmissionOutboxTable(postgresql_url) as table:
         with pytest.raises(InvalidRequestError, match="--init"):
             await table.list_pending(0)
         await table.create()

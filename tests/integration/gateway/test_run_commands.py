@@ -15,14 +15,14 @@ from warrener.api.runs import RunRequest, RunView
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import get_control_queue
 from warrener.client.async_client import AsyncClient
-from warrener.client.connection import BlockingConnection
+from warrener.client.connection import BlockingGatewayConnection
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, GatewayUnavailableError, InvalidWorkflowError, NotFoundError
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, MessageChanges
-from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.db.changes import BrokerMessageChanges, ChangeSet
+from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener_services.cli.__main__ import app
 from warrener_services.gateway.rescue_files import compute_task_digests
 
@@ -43,9 +43,9 @@ async def test_cli_cancels_many_runs_in_one_request(
     client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request: list[str] = []
-    make_request = BlockingConnection.send
+    make_request = BlockingGatewayConnection.send
     monkeypatch.setattr(
-        BlockingConnection, "send", lambda self, what: request.append(what.path) or make_request(self, what)
+        BlockingGatewayConnection, "send", lambda self, what: request.append(what.path) or make_request(self, what)
     )
     monkeypatch.setenv("WARRENER_GATEWAY", settings.listen_url)
     first, *others = [run.id for run in await client.submit_many(WORKFLOW, [RunRequest() for _ in range(9)])]
@@ -110,7 +110,7 @@ async def test_dead_letter_can_be_replayed_once(client: AsyncClient, settings: S
     message = DeadLetterRow(
         0, "m1", "three strikes", "warrener.control", "wake", "wake/1", b'{"shards":[3]}', {"signature": "s"}, NOW
     )
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[message]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=[message]))))
     (dead_letters,) = await client.list_dead_letters()
     displayed = await client.get_dead_letter(dead_letters.id)
     assert (displayed.reason, displayed.body, displayed.headers) == (
@@ -140,7 +140,7 @@ async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
     client: AsyncClient, store: Store, exchange: str, key: str, kind: str
 ) -> None:
     message = DeadLetterRow(0, "m1", "why", exchange, key, kind, b"{}", {"origin_exchange": "warrener.reports"}, NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[message]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=[message]))))
     (dead_letters,) = await client.list_dead_letters()
     with pytest.raises(ConflictError, match="cannot be replayed"):
         await client.replay_dead_letter(dead_letters.id)
@@ -149,7 +149,7 @@ async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
 
 async def test_unroutable_dead_letter_is_kept_after_failed_replay(client: AsyncClient, store: Store) -> None:
     message = DeadLetterRow(0, "m1", "why", "warrener.reports", "99", "logs/1", b"{}", {}, NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(messages=MessageChanges(dead_letters=[message]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=[message]))))
     (dead_letters,) = await client.list_dead_letters()
     with pytest.raises(GatewayUnavailableError):
         await client.replay_dead_letter(dead_letters.id)
@@ -201,7 +201,7 @@ async def test_rerun_with_revised_workflow_rejects_unknown_task(client: AsyncCli
 async def test_rescue_and_rerun_with_workflow_keep_generated_tasks(client: AsyncClient, store: Store) -> None:
     task = {"call": {"function": "demo.f"}}
     workflow = {"workflow": "w", "tasks": {"a": {**task, "generates_tasks": True}}}
-    digest = compute_task_digests(WorkflowDefinition.parse(workflow).plan({}, run=RunContext("r", "me")))["a"]
+    digest = compute_task_digests(WorkflowDefinition.parse(workflow).plan({}, run=RunAttributes("r", "me")))["a"]
     rescue = {"workflow": "w", "tasks": {"a": {"digest": digest, "output": {"tasks": {"x": task}}}}}
     run = (await client.submit(workflow, rescue=rescue)).id
     await set_run_state(store, run, "failed")

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.gateway import WORKFLOW, load_run, make_settings, run_gateway
 from warrener.api.runs import RunRequest
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import get_control_queue
 from warrener.client.async_client import AsyncClient
@@ -21,7 +21,7 @@ from warrener.core.ids import get_run_shard
 from warrener.db.base import Store
 from warrener.db.store import SqlStore
 from warrener.messages.base import decode
-from warrener.messages.control import WakeupMessage
+from warrener.messages.control import SchedulerWakeupMessage
 
 
 async def test_accepted_run_is_committed_before_response(client: AsyncClient, store: Store) -> None:
@@ -195,8 +195,8 @@ async def test_submit_and_cancel_wake_shard_leader(client: AsyncClient, settings
 
 
 async def _woken(deliveries: Any) -> list[int]:
-    delivery: Delivery = deliveries[0]
-    return decode(delivery.kind, delivery.body, WakeupMessage).shards
+    delivery: BrokerDelivery = deliveries[0]
+    return decode(delivery.kind, delivery.body, SchedulerWakeupMessage).shards
 
 
 async def test_run_keeps_tags_and_note_from_first_submission(client: AsyncClient) -> None:

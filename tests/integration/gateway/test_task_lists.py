@@ -16,10 +16,10 @@ from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWork
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, MapChanges, RunChanges, TaskChanges
+from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
 from warrener.db.queries import tasks as queries
-from warrener.db.rows.maps import MapRow
-from warrener.db.rows.tasks import TaskChange
+from warrener.db.rows.map_tasks import MapTaskRow
+from warrener.db.rows.tasks import ConditionalTaskUpdate
 from warrener_services.cli.__main__ import app
 
 
@@ -29,11 +29,11 @@ async def run(client: AsyncClient, store: Store) -> RunId:
     row = make_run_row(state="running", tasks=5)
     tasks = [make_task_row(row.id, 0, name="m", state=TaskState.DEFERRED), make_task_row(row.id, 1, name="last")]
     tasks += [make_task_row(row.id, 2 + n, name=f"m[{n}]", parent=0) for n in range(3)]
-    maps = [MapRow(row.id, 0, 1, first=2, size=3, created=3)]
+    maps = [MapTaskRow(row.id, 0, 1, first=2, size=3, created=3)]
     changes = ChangeSet(
         runs=RunChanges(new=[row]),
         tasks=TaskChanges(new=tasks, new_needs=[(row.id, 0, 1, None)]),
-        maps=MapChanges(new=maps),
+        maps=MapTaskChanges(new=maps),
     )
     await store.transact(lambda tx: tx.write(changes))
     return row.id
@@ -42,7 +42,7 @@ async def run(client: AsyncClient, store: Store) -> RunId:
 async def test_change_cursor_is_valid_until_map_gets_new_items(client: AsyncClient, store: Store, run: RunId) -> None:
     first = await client.list_tasks(run, limit=3)
     assert [task.items and task.items.size for task in first.tasks] == [3, None, None]
-    failed = TaskChange(make_task_row(run, 2, state=TaskState.FAILED, message="no"), TaskState.READY, 0)
+    failed = ConditionalTaskUpdate(make_task_row(run, 2, state=TaskState.FAILED, message="no"), TaskState.READY, 0)
     await store.transact(lambda tx: tx.write(ChangeSet(tasks=TaskChanges(updated=[failed]))))
     rest = await client.list_tasks(run, after=first.next)
     assert ([task.name for task in rest.tasks], rest.next, rest.changed) == (["m[1]", "m[2]"], None, None)
@@ -50,7 +50,9 @@ async def test_change_cursor_is_valid_until_map_gets_new_items(client: AsyncClie
     assert [(task.name, task.message) for task in updates.tasks] == [("m[0]", "no")]
     assert (await client.list_tasks(run, since=updates.changed)).tasks == []
     assert (await client.list_groups(run)).groups[1].counts == {"failed": 1, "ready": 2}
-    await store.transact(lambda tx: tx.write(ChangeSet(maps=MapChanges(new=[MapRow(run, 0, 1, first=5, size=1)]))))
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[MapTaskRow(run, 0, 1, first=5, size=1)])))
+    )
     with pytest.raises(ConflictError, match="list the tasks again"):
         await client.list_tasks(run, since=updates.changed)
 

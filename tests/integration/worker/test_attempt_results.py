@@ -16,9 +16,9 @@ from tests.support.worker_harness import (
 )
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import AttemptOutcome
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 
 
 @virtual_time
@@ -53,7 +53,7 @@ async def test_stop_arriving_with_grant_prevents_start() -> None:
 async def test_attempt_that_succeeds_despite_stop_is_reported_as_succeeded() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
 
-    async def finishes_anyway(_assignment: Assignment) -> str:
+    async def finishes_anyway(_assignment: AssignedAttempt) -> str:
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
@@ -73,16 +73,16 @@ async def test_attempt_that_succeeds_despite_stop_is_reported_as_succeeded() -> 
 async def test_every_executor_failure_becomes_report() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.STAGE)
 
-    async def fail(_assignment: Assignment) -> None:
+    async def fail(_assignment: AssignedAttempt) -> None:
         raise TaskFailedError(FailureCause.STAGE, "no such\0file", exit_code=3)
 
-    async def break_down(_assignment: Assignment) -> None:
+    async def break_down(_assignment: AssignedAttempt) -> None:
         raise ZeroDivisionError("by zero")
 
     async def output(value: Any) -> Any:
         return value
 
-    async def cancel_itself(_assignment: Assignment) -> None:
+    async def cancel_itself(_assignment: AssignedAttempt) -> None:
         raise asyncio.CancelledError
 
     executor.actions = {

@@ -18,9 +18,9 @@ from tests.support.worker_harness import (
 )
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import AttemptOutcome, ReportBatch
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 
 
 @virtual_time
@@ -47,7 +47,7 @@ async def test_batch_is_acknowledged_only_when_all_its_reports_are_confirmed() -
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
-    async def wait(_assignment: Assignment) -> str:
+    async def wait(_assignment: AssignedAttempt) -> str:
         await gate.wait()
         return "late"
 
@@ -82,7 +82,7 @@ async def test_blocked_call_does_not_delay_rest_of_batch() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
-    async def wait(_assignment: Assignment) -> None:
+    async def wait(_assignment: AssignedAttempt) -> None:
         await gate.wait()
 
     executor.actions = {0: wait, 3: wait}
@@ -121,7 +121,7 @@ async def test_long_direct_call_is_claimed_and_gets_lease() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
-    async def wait(_assignment: Assignment) -> str:
+    async def wait(_assignment: AssignedAttempt) -> str:
         await gate.wait()
         return "long"
 
@@ -148,7 +148,7 @@ async def test_report_of_long_call_waits_for_claim_response() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
-    async def wait(_assignment: Assignment) -> str:
+    async def wait(_assignment: AssignedAttempt) -> str:
         await gate.wait()
         return "long"
 
@@ -178,7 +178,7 @@ async def test_concurrent_calls_are_limited_to_slots() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     at_once = maximum = 0
 
-    async def count(_assignment: Assignment) -> None:
+    async def count(_assignment: AssignedAttempt) -> None:
         nonlocal at_once, maximum
         at_once += 1
         maximum = max(maximum, at_once)
@@ -222,7 +222,7 @@ async def test_call_that_finished_in_time_succeeds_although_event_loop_was_block
 
 
 async def run_call_past_timeout(*, took_s: float) -> tuple[AttemptOutcome, FailureCause | None, Json]:
-    async def answer(assignment: Assignment) -> str:
+    async def answer(assignment: AssignedAttempt) -> str:
         with suppress(asyncio.CancelledError):
             await run_forever(assignment)
         assignment.duration_s = took_s

@@ -16,8 +16,8 @@ from tests.support.worker_harness import (
     virtual_time,
 )
 from warrener.broker import topology
-from warrener.broker.base import Delivery
-from warrener.core.kinds import TaskKind
+from warrener.broker.base import BrokerDelivery
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import ClaimBatch
 
 
@@ -111,7 +111,7 @@ def record_requeues(instance: WorkerHarness) -> list[int]:
     assert subscription is not None
     give_back = subscription.requeue
 
-    async def record_deliveries(deliveries: Iterable[Delivery]) -> None:
+    async def record_deliveries(deliveries: Iterable[BrokerDelivery]) -> None:
         some = list(deliveries)
         returns.append(len(some))
         await give_back(some)

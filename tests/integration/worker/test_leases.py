@@ -18,9 +18,9 @@ from tests.support.worker_harness import (
     virtual_time,
 )
 from warrener.messages.reports import AttemptOutcome, ReportBatch
-from warrener.messages.usage import ProgressReport
-from warrener.scheduling.progress import update_progress
-from warrener.worker.executor import Assignment
+from warrener.messages.usage_and_progress import ProgressReport
+from warrener.scheduling.attempt_progress import update_progress
+from warrener.worker.executor import AssignedAttempt
 
 
 @virtual_time
@@ -45,7 +45,7 @@ async def test_heartbeats_list_attempts_and_responses_extend_leases() -> None:
 async def test_heartbeats_and_report_include_progress() -> None:
     scheduler, executor, over = await start_fake_scheduler(), ScriptedExecutor(), asyncio.Event()
 
-    async def half(assignment: Assignment) -> None:
+    async def half(assignment: AssignedAttempt) -> None:
         assignment.progress = update_progress(None, 0.5, "half", 0.0)
         await over.wait()
 
@@ -95,7 +95,7 @@ async def test_lease_expires_while_host_is_suspended() -> None:
 async def test_attempt_that_succeeded_during_host_suspend_is_reported() -> None:
     scheduler, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
 
-    async def finish_despite_cancellation(_assignment: Assignment) -> str:
+    async def finish_despite_cancellation(_assignment: AssignedAttempt) -> str:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
         return "done"
@@ -113,7 +113,7 @@ async def test_attempt_with_on_lost_hold_continues_after_lease_expires() -> None
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
-    async def wait(_assignment: Assignment) -> str:
+    async def wait(_assignment: AssignedAttempt) -> str:
         await gate.wait()
         return "done"
 

@@ -15,12 +15,12 @@ from tests.support.worker_harness import (
     start_fake_scheduler,
     virtual_time,
 )
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import LogBatch, ReportBatch
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 
 
-async def write_long_log(assignment: Assignment) -> None:
+async def write_long_log(assignment: AssignedAttempt) -> None:
     assignment.log("stdout", "one\n")
     assignment.log("stderr", "two\0\n")
     assignment.log("stdout", "x" * 2_000_000)
@@ -64,7 +64,7 @@ async def test_head_and_tail_of_log_arrive_before_report() -> None:
 async def test_log_of_direct_call_arrives_before_report() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
 
-    async def report(assignment: Assignment) -> None:
+    async def report(assignment: AssignedAttempt) -> None:
         assignment.log("stdout", f"I am {assignment.dispatch.n}")
 
     executor.actions = {0: report, 1: report}

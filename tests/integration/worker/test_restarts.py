@@ -21,12 +21,12 @@ from tests.support.worker_harness import (
     virtual_time,
 )
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import ReportBatch
 from warrener.runtime import crash_points
-from warrener.worker.executor import Assignment
-from warrener.worker.persistence.spool import DirectorySpool
+from warrener.worker.executor import AssignedAttempt
+from warrener.worker.persistence.spool import DirectoryWorkerStorage
 
 
 @virtual_time
@@ -57,14 +57,14 @@ async def test_restarted_worker_recovers_attempts_of_previous_instance() -> None
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
-    async def wait(_assignment: Assignment) -> str:
+    async def wait(_assignment: AssignedAttempt) -> str:
         await gate.wait()
         return "joined"
 
     dispatch = scheduler.make_dispatch()
     token = scheduler.make_token(dispatch, "old")
     executor.actions[0] = wait
-    executor.recoverable = [Assignment(dispatch, SITE, token, InstanceId("old"), now_s() - 5, lambda *_: None)]
+    executor.recoverable = [AssignedAttempt(dispatch, SITE, token, InstanceId("old"), now_s() - 5, lambda *_: None)]
     async with WorkerHarness(scheduler, executor, SITE):
         await scheduler.request_heartbeats()
         heartbeat = await scheduler.next_heartbeat()
@@ -94,7 +94,7 @@ async def test_job_keeps_running_when_worker_stops() -> None:
 async def test_non_job_task_can_finish_within_grace_period_and_is_reported() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.ENV)
 
-    async def wait(_assignment: Assignment) -> str:
+    async def wait(_assignment: AssignedAttempt) -> str:
         await asyncio.sleep(3)
         return "built"
 
@@ -193,7 +193,7 @@ async def test_claimed_attempt_has_spool_file_until_receipt(tmp_path: Path) -> N
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     site = SiteLayout("s1", tmp_path)
     directory = site.get_spool_dir("w1")  # type: ignore[arg-type]
-    async with WorkerHarness(scheduler, executor, site, spool=DirectorySpool(directory)):
+    async with WorkerHarness(scheduler, executor, site, spool=DirectoryWorkerStorage(directory)):
         await dispatch_and_grant(scheduler)
         report = await scheduler.next_report()
         assert [path.name for path in directory.glob("*.json")] == [f"{report.run}-0-1.json"]

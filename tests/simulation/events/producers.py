@@ -13,24 +13,24 @@ from random import Random
 from typing import Any
 
 from tests.simulation.store import START_TIME
-from warrener.api.data import (
-    AnnouncementBatchRequest,
-    ApplySourcesRequest,
-    CallbackRequest,
-    ConsumerActionRequest,
+from warrener.api.datasets_and_events import (
+    ApplyEventSourcesRequest,
+    DatasetAnnouncementBatchRequest,
+    DatasetRetractionRequest,
+    EventConsumerActionRequest,
     InvalidateCacheRequest,
-    RetractionRequest,
     SubscriptionRequest,
+    TaskCallbackRequest,
 )
 from warrener.core.errors import UnavailableError
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.schedules import DeploymentRow, get_schedule_shard
-from warrener.events.graph import link_workflow
+from warrener.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
 from warrener.events.journal import open_journal
+from warrener.events.workflow_links import link_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.spec.triggers import parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import callbacks, consumers, ingestion, subscriptions
@@ -61,11 +61,13 @@ def set_up(tx: Transaction, shards: int) -> None:
     with open_journal(tx, START_TIME) as journal:
         for name, (on, task) in _TRIGGERS.items():
             one = WorkflowDefinition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
-            version = DeploymentRow(f"default/{name}", 1, one.digest, None, START_TIME, "tester", "tester", START_TIME)
+            version = WorkflowDeploymentRow(
+                f"default/{name}", 1, one.digest, None, START_TIME, "tester", "tester", START_TIME
+            )
             tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(one, START_TIME)])))
             tx.schedules.deploy(version, get_schedule_shard(version.schedule, shards))
             link_workflow(journal, version, one.definition)
-        request = ApplySourcesRequest(file={"sources": _SOURCES}, by="tester")
+        request = ApplyEventSourcesRequest(file={"sources": _SOURCES}, by="tester")
         consumers.apply_sources(journal, parse_sources(request.file), request)
         subscriptions.subscribe(journal, "default", SUBSCRIPTION_TOPIC, SubscriptionRequest())
 
@@ -79,12 +81,12 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
             await _retry_until_available(request)
 
     def announce(path: str) -> Callable[[], Awaitable[object]]:
-        announcements = AnnouncementBatchRequest(announcements=[{"dataset": path, "key": path}], by="tester")
+        announcements = DatasetAnnouncementBatchRequest(announcements=[{"dataset": path, "key": path}], by="tester")
         return partial(datasets.announce, announcements, "default", gateway)
 
-    retract = partial(datasets.retract, RetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
+    retract = partial(datasets.retract, DatasetRetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
     trigger = consumers.build_consumer_name("trigger", "default", rng.choice([*_TRIGGERS]))
-    trigger_args = (trigger, ConsumerActionRequest(by="tester"), gateway)
+    trigger_args = (trigger, EventConsumerActionRequest(by="tester"), gateway)
     await asyncio.gather(
         *(
             in_turn(*[partial(ingestion.store_events, gateway, source, [_make_event(place, n)])] * rng.choice((1, 2)))
@@ -109,7 +111,7 @@ async def complete_deferred_tasks(gateway: GatewayContext, rng: Random, tokens: 
             token = tokens.pop(0)
             for output in (token, "a second answer"):
                 await _retry_until_available(
-                    partial(callbacks.handle_callback, gateway, token, CallbackRequest(output=output))
+                    partial(callbacks.handle_callback, gateway, token, TaskCallbackRequest(output=output))
                 )
 
 
@@ -122,5 +124,5 @@ async def _retry_until_available(request: Callable[[], Awaitable[object]]) -> No
         await asyncio.sleep(1)
 
 
-def _make_event(index: int, n: int | None) -> ingestion.RawEvent:
-    return ingestion.RawEvent(b"no JSON" if n is None else dump_json({"n": n}).encode(), str(index), {})
+def _make_event(index: int, n: int | None) -> ingestion.IncomingEvent:
+    return ingestion.IncomingEvent(b"no JSON" if n is None else dump_json({"n": n}).encode(), str(index), {})

@@ -9,13 +9,13 @@ from random import Random
 from types import TracebackType
 from typing import Any, Self
 
-from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration, Subscription
+from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
 from warrener.broker.topology import REPORTS_EXCHANGE, SUBMISSIONS_QUEUE, get_event_queue
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, QueueFullError
 from warrener.core.ids import RunId, new_token
 from warrener.messages.base import decode, encode
-from warrener.messages.events import EventBatch, StateChangeEvent
-from warrener.messages.signing import SIGNATURE_HEADER, SubmitKey
+from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
+from warrener.messages.signing import SIGNATURE_HEADER, SubmissionSigningKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmissionResult, SubmitMessage, SubmitReply
 
 REPLY_TIMEOUT_S = 5.0
@@ -31,12 +31,12 @@ _MAX_BACKOFF_S = 10.0
 class AmqpClient:
     """Submits runs for one owner and receives their events. Use it as an async context manager."""
 
-    def __init__(self, broker: Broker, key: SubmitKey, owner: str, rng: Random) -> None:
+    def __init__(self, broker: Broker, key: SubmissionSigningKey, owner: str, rng: Random) -> None:
         self._broker, self._key, self._owner, self._rng = broker, key, owner, rng
         self._client_id, self._owners = new_token(rng), {owner}
         self._pending: dict[str, asyncio.Future[SubmissionResult]] = {}
         """The futures for outstanding replies, by run key."""
-        self._subscriptions: list[Subscription] = []
+        self._subscriptions: list[QueueSubscription] = []
         self._listening: asyncio.Task[None] | None = None
         self.events: asyncio.Queue[StateChangeEvent] = asyncio.Queue()
         self.refused = 0
@@ -119,12 +119,12 @@ class AmqpClient:
             )
         )
 
-    async def _listen(self, replies: Subscription, runs: Subscription) -> None:
+    async def _listen(self, replies: QueueSubscription, runs: QueueSubscription) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._consume(replies, self._on_reply))
             tasks.create_task(self._consume(runs, self._on_events))
 
-    async def _consume(self, subscription: Subscription, handle: Any) -> None:
+    async def _consume(self, subscription: QueueSubscription, handle: Any) -> None:
         while True:
             deliveries = await subscription.receive(100)
             for delivery in deliveries:
@@ -133,14 +133,14 @@ class AmqpClient:
                     handle(delivery)
             await subscription.ack(deliveries)
 
-    def _on_reply(self, delivery: Delivery) -> None:
+    def _on_reply(self, delivery: BrokerDelivery) -> None:
         for result in decode(delivery.kind, delivery.body, SubmitReply).results:
             waiting = self._pending.get(result.key)
             if waiting is not None and not waiting.done():
                 waiting.set_result(result)
 
-    def _on_events(self, delivery: Delivery) -> None:
-        for event in decode(delivery.kind, delivery.body, EventBatch).events:
+    def _on_events(self, delivery: BrokerDelivery) -> None:
+        for event in decode(delivery.kind, delivery.body, StateChangeEventBatch).events:
             if event.owner in self._owners:
                 self.events.put_nowait(event)
 

@@ -10,9 +10,9 @@ from typing import Any
 
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
-from warrener.db.rows.schedules import DeploymentRow, build_schedule_name, get_schedule_shard
+from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name, get_schedule_shard
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.spec.schedule import serialize_schedule
 
 
@@ -38,6 +38,7 @@ def _write_deployments(definitions: Sequence[WorkflowDefinition], since: datetim
     )
     for one, (shard, name) in zip(definitions, homes, strict=True):
         tx.schedules.deploy(
-            DeploymentRow(name, 1, one.digest, serialize_schedule(one.definition), since, "clock", "", since), shard
+            WorkflowDeploymentRow(name, 1, one.digest, serialize_schedule(one.definition), since, "clock", "", since),
+            shard,
         )
     return names

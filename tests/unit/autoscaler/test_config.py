@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidSettingsError
-from warrener_plugins.autoscaler.config import AutoscalerConfig, ProcessDriverConfig, read_autoscaler_config
+from warrener_plugins.autoscaler.config import AutoscalerConfig, ProcessPoolDriverConfig, read_autoscaler_config
 
 GOOD = """\
 every: 500ms
@@ -39,7 +39,7 @@ def test_valid_config_is_parsed(tmp_path: Path) -> None:
     rules = read(tmp_path, GOOD)
     assert rules.every == timedelta(seconds=0.5)
     jobs, images = rules.pools["jobs"], rules.pools["images"]
-    assert (jobs.serves, jobs.processes) == (("job",), ProcessDriverConfig())
+    assert (jobs.serves, jobs.processes) == (("job",), ProcessPoolDriverConfig())
     assert images.serves == ("call.images", "call.text")
     rule = images.build_policy(8)
     assert (rule.minimum, rule.slots, rule.clear_backlog_within_s, rule.max_wait_s) == (1, 8, 30, 10)

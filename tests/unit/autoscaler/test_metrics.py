@@ -6,11 +6,11 @@ from datetime import UTC, datetime
 from typing import Any
 
 from warrener.api.admin import WorkerView
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
-from warrener_plugins.autoscaler.drivers.base import PoolMembers
-from warrener_plugins.autoscaler.metrics import HEARTBEAT_TTL_S, DemandTracker
-from warrener_plugins.autoscaler.policy import PoolMetrics
+from warrener_plugins.autoscaler.demand_tracker import HEARTBEAT_TTL_S, DemandTracker
+from warrener_plugins.autoscaler.drivers.base import WorkerPoolMembers
+from warrener_plugins.autoscaler.policy import WorkerPoolLoad
 
 
 def make_worker(name: str, **fields: Any) -> WorkerView:
@@ -22,9 +22,9 @@ def make_demand(scheduler: str = "s1", **task_queues: QueueDemand) -> SchedulerD
     return SchedulerDemand(scheduler=scheduler, task_queues=task_queues)
 
 
-def make_members(*working: str, leaving: tuple[str, ...] = ()) -> PoolMembers:
+def make_members(*working: str, leaving: tuple[str, ...] = ()) -> WorkerPoolMembers:
     names = {*working, *leaving}
-    return PoolMembers(
+    return WorkerPoolMembers(
         frozenset(working), frozenset(leaving), lambda worker: worker.name if worker.name in names else None
     )  # fmt: skip
 
@@ -37,7 +37,7 @@ def test_demand_is_summed_over_schedulers_and_task_queues() -> None:
     )
     tracker.record_demand(make_demand("s2", job=job, stage=job), 1)
     metrics = tracker.get_pool_metrics(["job", "env"], "here", make_members(), 2)
-    assert metrics == PoolMetrics(queued=26, in_flight=4, mean_s=(20 * 1 + 10 * 4) / 30, oldest_s=9)
+    assert metrics == WorkerPoolLoad(queued=26, in_flight=4, mean_s=(20 * 1 + 10 * 4) / 30, oldest_s=9)
 
 
 def test_mean_duration_is_unknown_if_unknown_for_any_task_queue() -> None:
@@ -78,7 +78,7 @@ def test_driver_that_cannot_identify_members_owns_all_workers() -> None:
     tracker = DemandTracker(0.0)
     tracker.record_demand(make_demand(job=QueueDemand(in_flight=3, ready=0)), 1)
     tracker.record_workers([make_worker("a", attempts=3)], 1)
-    metrics = tracker.get_pool_metrics(["job"], "here", PoolMembers(owns_all_workers=True), 2)
+    metrics = tracker.get_pool_metrics(["job"], "here", WorkerPoolMembers(owns_all_workers=True), 2)
     assert (metrics.other_slots, metrics.busy) == (0, 3)
 
 

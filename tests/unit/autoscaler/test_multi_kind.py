@@ -15,11 +15,11 @@ import pytest
 
 from tests.support.worker_harness import FakeScheduler
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.slots import SlotPool
-from warrener_plugins.autoscaler.multi_kind import MultiKindWorker
+from warrener_plugins.autoscaler.multi_kind_worker import MultiKindWorker
 from warrener_plugins.autoscaler.slot_shifting import SlotBounds
 
 BUDGET = 9

@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from warrener_plugins.autoscaler.policy import (
-    PoolMetrics,
     ScalingDecision,
     ScalingHistory,
     ScalingPolicy,
+    WorkerPoolLoad,
     compute_desired_count,
     decide_scaling,
     record_scaling,
@@ -27,7 +27,7 @@ rules = st.builds(
     max_wait_s=st.none() | st.floats(1, 60), up_after_s=st.floats(0, 30), down_after_s=st.floats(1, 120),
 )  # fmt: skip
 pool_metrics = st.builds(
-    PoolMetrics, queued=st.integers(0, 5_000), in_flight=st.integers(0, 100), other_slots=st.integers(0, 50),
+    WorkerPoolLoad, queued=st.integers(0, 5_000), in_flight=st.integers(0, 100), other_slots=st.integers(0, 50),
     busy=st.integers(0, 40), mean_s=st.floats(0, 500), oldest_s=st.floats(0, 500),
     silent_s=st.none() | st.none() | st.floats(1, 100),
 )  # fmt: skip
@@ -41,7 +41,7 @@ class Pool:
         self.history = ScalingHistory(0.0)
         self.changes: list[tuple[float, int]] = []
 
-    def evaluate(self, metrics: PoolMetrics, *, after_s: float = 1.0) -> ScalingDecision:
+    def evaluate(self, metrics: WorkerPoolLoad, *, after_s: float = 1.0) -> ScalingDecision:
         self.now_s += after_s
         decision, self.history = decide_scaling(self.rule, metrics, self.running, self.history, self.now_s)
         if decision.count != self.running:
@@ -52,48 +52,48 @@ class Pool:
 
 
 def test_burst_scales_up_immediately_to_maximum() -> None:
-    assert Pool(POLICY).evaluate(PoolMetrics(queued=500)).count == 4
+    assert Pool(POLICY).evaluate(WorkerPoolLoad(queued=500)).count == 4
 
 
 @pytest.mark.parametrize(
     ("metrics", "workers"),
     [
-        (PoolMetrics(), 0),
-        (PoolMetrics(queued=1), 1),  # A queued task needs at least one worker.
-        (PoolMetrics(queued=60, mean_s=1), 1),  # Two slots finish 60 s of work in 30 s.
-        (PoolMetrics(queued=61, mean_s=1), 2),
-        (PoolMetrics(queued=3, mean_s=3600), 2),  # The pool needs no more slots than there are tasks.
-        (PoolMetrics(queued=3), 2),  # Each task of unknown duration gets its own slot.
-        (PoolMetrics(queued=150, mean_s=1, other_slots=4), 1),
-        (PoolMetrics(in_flight=2, mean_s=3600), 1),
+        (WorkerPoolLoad(), 0),
+        (WorkerPoolLoad(queued=1), 1),  # A queued task needs at least one worker.
+        (WorkerPoolLoad(queued=60, mean_s=1), 1),  # Two slots finish 60 s of work in 30 s.
+        (WorkerPoolLoad(queued=61, mean_s=1), 2),
+        (WorkerPoolLoad(queued=3, mean_s=3600), 2),  # The pool needs no more slots than there are tasks.
+        (WorkerPoolLoad(queued=3), 2),  # Each task of unknown duration gets its own slot.
+        (WorkerPoolLoad(queued=150, mean_s=1, other_slots=4), 1),
+        (WorkerPoolLoad(in_flight=2, mean_s=3600), 1),
     ],
 )
-def test_desired_count_drains_backlog_in_time(metrics: PoolMetrics, workers: int) -> None:
+def test_desired_count_drains_backlog_in_time(metrics: WorkerPoolLoad, workers: int) -> None:
     assert compute_desired_count(POLICY, metrics, running=0)[0] == workers
 
 
 def test_task_waiting_too_long_adds_one_worker() -> None:
     rule = replace(POLICY, max_wait_s=10)
-    assert compute_desired_count(rule, PoolMetrics(queued=2, mean_s=1, oldest_s=11), running=1)[0] == 2
-    assert compute_desired_count(rule, PoolMetrics(queued=0, in_flight=2, mean_s=1, oldest_s=11), running=1)[0] == 1
+    assert compute_desired_count(rule, WorkerPoolLoad(queued=2, mean_s=1, oldest_s=11), running=1)[0] == 2
+    assert compute_desired_count(rule, WorkerPoolLoad(queued=0, in_flight=2, mean_s=1, oldest_s=11), running=1)[0] == 1
 
 
 def test_decision_includes_reason() -> None:
     pool = Pool(POLICY)
-    assert pool.evaluate(PoolMetrics(queued=500, mean_s=1)).reason == (
+    assert pool.evaluate(WorkerPoolLoad(queued=500, mean_s=1)).reason == (
         "500 queued and 0 in flight, 1.0 s each; finishing within 30 s needs 17 slots: 9 workers; the maximum is 4"
     )
     assert (
-        pool.evaluate(PoolMetrics(), after_s=20).reason
+        pool.evaluate(WorkerPoolLoad(), after_s=20).reason
         == "nothing to do: 0 workers; scaling down waits until 60 s after the last change, which was 20 s ago"
     )
 
 
 def test_pool_scales_down_after_low_demand_for_whole_cooldown() -> None:
     pool = Pool(POLICY)
-    pool.evaluate(PoolMetrics(queued=500))
+    pool.evaluate(WorkerPoolLoad(queued=500))
     while pool.running:
-        pool.evaluate(PoolMetrics())
+        pool.evaluate(WorkerPoolLoad())
     assert pool.changes == [(1.0, 4), (61.0, -4)]
 
 
@@ -101,7 +101,7 @@ def test_fully_busy_pool_does_not_scale_down() -> None:
     pool = Pool(POLICY, running=4)
     for _ in range(200):
         pool.evaluate(
-            PoolMetrics(queued=5, in_flight=8, busy=8, mean_s=1)
+            WorkerPoolLoad(queued=5, in_flight=8, busy=8, mean_s=1)
         )  # One worker could drain the backlog in time, but the queue would then grow.
     assert pool.changes == []
 
@@ -109,7 +109,7 @@ def test_fully_busy_pool_does_not_scale_down() -> None:
 def test_pool_size_is_unchanged_without_scheduler_reports() -> None:
     pool = Pool(POLICY, running=3)
     for _ in range(200):
-        decision = pool.evaluate(PoolMetrics(silent_s=20))
+        decision = pool.evaluate(WorkerPoolLoad(silent_s=20))
     assert pool.running == 3
     assert "no scheduler has reported for 20 s" in decision.reason
 
@@ -117,25 +117,25 @@ def test_pool_size_is_unchanged_without_scheduler_reports() -> None:
 def test_cooldown_restarts_when_scheduler_reports_resume() -> None:
     pool = Pool(POLICY, running=4)
     for _ in range(50):
-        pool.evaluate(PoolMetrics(queued=500))
+        pool.evaluate(WorkerPoolLoad(queued=500))
     for _ in range(200):
-        pool.evaluate(PoolMetrics(silent_s=20))
+        pool.evaluate(WorkerPoolLoad(silent_s=20))
     ended_s = pool.now_s
     while pool.running:
-        pool.evaluate(PoolMetrics())
+        pool.evaluate(WorkerPoolLoad())
     assert pool.changes == [(ended_s + POLICY.down_after_s, -4)]
 
 
 def test_restarted_autoscaler_does_not_stop_existing_workers_immediately() -> None:
     pool = Pool(POLICY, running=4)
     for _ in range(59):
-        pool.evaluate(PoolMetrics())
+        pool.evaluate(WorkerPoolLoad())
     assert pool.running == 4
 
 
 @given(rules, st.lists(st.tuples(pool_metrics, st.floats(0.1, 30)), max_size=40), st.integers(0, 40))
 def test_worker_count_stays_within_bounds(
-    rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]], running: int
+    rule: ScalingPolicy, times: list[tuple[WorkerPoolLoad, float]], running: int
 ) -> None:
     pool = Pool(rule, running)
     for metrics, after_s in times:
@@ -145,7 +145,7 @@ def test_worker_count_stays_within_bounds(
 
 
 @given(rules, st.lists(st.tuples(pool_metrics, st.floats(0.1, 30)), max_size=60))
-def test_cooldowns_are_respected(rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]]) -> None:
+def test_cooldowns_are_respected(rule: ScalingPolicy, times: list[tuple[WorkerPoolLoad, float]]) -> None:
     pool = Pool(rule, rule.minimum)
     for metrics, after_s in times:
         pool.evaluate(metrics, after_s=after_s)
@@ -157,16 +157,16 @@ def test_cooldowns_are_respected(rule: ScalingPolicy, times: list[tuple[PoolMetr
 
 
 @given(rules, pool_metrics)
-def test_burst_scales_up_within_one_evaluation(rule: ScalingPolicy, metrics: PoolMetrics) -> None:
+def test_burst_scales_up_within_one_evaluation(rule: ScalingPolicy, metrics: WorkerPoolLoad) -> None:
     metrics = replace(metrics, silent_s=None)
     pool = Pool(rule, rule.minimum)
-    pool.evaluate(PoolMetrics())
+    pool.evaluate(WorkerPoolLoad())
     decision = pool.evaluate(metrics)
     assert pool.running == max(decision.desired, rule.minimum)
 
 
 @given(rules, st.lists(pool_metrics, min_size=1, max_size=5))
-def test_pool_size_stabilizes_under_periodic_load(rule: ScalingPolicy, cycle: list[PoolMetrics]) -> None:
+def test_pool_size_stabilizes_under_periodic_load(rule: ScalingPolicy, cycle: list[WorkerPoolLoad]) -> None:
     """A load whose period is shorter than the cooldown causes no more changes once the pool has scaled up for it."""
     calm = [replace(metrics, silent_s=None, oldest_s=0) for metrics in cycle]
     pool = Pool(rule, rule.minimum)
@@ -204,7 +204,7 @@ def test_constant_load_does_not_cause_flapping(
         started = min(queued, max(0, pool.running * slots - len(ends_s)))
         queued -= started
         ends_s += [second + mean_s] * started
-        pool.evaluate(PoolMetrics(queued=queued, in_flight=len(ends_s), busy=len(ends_s), mean_s=mean_s))
+        pool.evaluate(WorkerPoolLoad(queued=queued, in_flight=len(ends_s), busy=len(ends_s), mean_s=mean_s))
     assert queued * mean_s <= 2 * clear_backlog_within_s * pool.running * slots
     late = [change for at_s, change in pool.changes if at_s > 1_000]
     assert len(late) <= 2, pool.changes[-8:]

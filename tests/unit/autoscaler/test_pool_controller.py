@@ -10,12 +10,12 @@ from random import Random
 import pytest
 
 from tests.support.worker_harness import LoopClock
-from warrener.broker.memory import MemoryBroker, MemoryNode
+from warrener.broker.memory import MemoryBroker, MemoryBrokerServer
 from warrener.config.settings import Settings
-from warrener_plugins.autoscaler.config import PoolConfig, ProcessDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
-from warrener_plugins.autoscaler.metrics import DemandTracker
-from warrener_plugins.autoscaler.service import PoolLeaderLock, _PoolController
+from warrener_plugins.autoscaler.config import ProcessPoolDriverConfig, WorkerPoolConfig
+from warrener_plugins.autoscaler.demand_tracker import DemandTracker
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers
+from warrener_plugins.autoscaler.service import PoolLeaderLock, _PoolScalingController
 
 BACKOFF_DELAYS_S = [5, 10, 20, 40, 60]
 
@@ -30,13 +30,13 @@ class FakeDriver:
         self.fails = ""
         self.breaks = False
 
-    async def list_members(self) -> PoolMembers:
+    async def list_members(self) -> WorkerPoolMembers:
         self.list_count += 1
         if self.breaks:
             raise OverflowError("cannot convert float infinity to integer")
         if self.fails:
             raise PoolDriverError(self.fails)
-        return PoolMembers()
+        return WorkerPoolMembers()
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         raise AssertionError("it is nobody's turn")
@@ -48,10 +48,10 @@ class PoolTestbed:
     def __init__(self, tmp_path: Path) -> None:
         self.now_s = 0.0
         self.driver = FakeDriver()
-        leader_lock = PoolLeaderLock("jobs", "who", MemoryBroker(MemoryNode()), lambda: self.now_s, Random(1))
-        self.controller = _PoolController(
+        leader_lock = PoolLeaderLock("jobs", "who", MemoryBroker(MemoryBrokerServer()), lambda: self.now_s, Random(1))
+        self.controller = _PoolScalingController(
             "jobs",
-            PoolConfig(serves=("job",), maximum=3, processes=ProcessDriverConfig()),
+            WorkerPoolConfig(serves=("job",), maximum=3, processes=ProcessPoolDriverConfig()),
             self.driver,
             Settings(state=tmp_path, host="here"),
             clock=LoopClock(),

@@ -13,12 +13,12 @@ from typer.testing import CliRunner
 from tests.support.plugins import register_documented_plugin, register_plugin
 from warrener.client.sync_client import Client
 from warrener.plugins import PluginError
-from warrener_plugins.testing.commands import CommandSuite
+from warrener_plugins.testing.commands import CliCommandTestSuite
 from warrener_services.cli.__main__ import app
-from warrener_services.cli.groups import COMMANDS
+from warrener_services.cli.command_groups import COMMANDS
 
 
-class TestOurCommands(CommandSuite):
+class TestOurCommands(CliCommandTestSuite):
     @pytest.fixture(params=COMMANDS.list_names())
     def name(self, request: pytest.FixtureRequest) -> str:
         return request.param

@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.waiting import wait_until
 from warrener.api.runs import RunRequest
-from warrener.client.batching import SubmissionBatcher
 from warrener.client.requests import HttpRequest
+from warrener.client.submission_batcher import SubmissionBatcher
 from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
 
 WORKFLOW = '{"workflow":"w","tasks":{}}'

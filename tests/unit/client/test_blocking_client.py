@@ -16,7 +16,7 @@ import httpx
 import pytest
 
 from warrener.client.async_client import AsyncClient
-from warrener.client.connection import BlockingConnection
+from warrener.client.connection import BlockingGatewayConnection
 from warrener.client.endpoints.runs import AsyncRun
 from warrener.client.sync_client import Client, Run
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError
@@ -100,7 +100,7 @@ def test_client_is_usable_after_keyboard_interrupt(
 
 
 def test_method_that_suspends_is_reported(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(BlockingConnection, "send", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(BlockingGatewayConnection, "send", lambda *_: asyncio.sleep(0))
     with pytest.raises(RuntimeError, match="something other than its connection"):
         client.list_workers()
 

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import warrener
-from warrener.client.builder import Task, Workflow
+from warrener.client.workflow_builder import Task, Workflow
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.planning.unresolved_spec import resolve_spec
 from warrener.workflow.spec.task import TaskFieldsSpec
 from warrener.workflow.spec.workflow import WorkflowFieldsSpec
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 
 YAML = """\
 workflow: weather
@@ -128,15 +128,15 @@ def test_any_path_into_output_resolves_to_its_value(steps):
     for step in reversed(steps):
         value = {step: value} if isinstance(step, str) else [None] * step + [value]
     flow.call("x.y", it=reference, name="b")
-    spec = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks[1].spec
-    assert resolve_spec(spec, {"a": {"output": value}}, eval_budget=EvaluationBudget())["args"] == {"it": "found"}
+    spec = flow.parse().plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks[1].spec
+    assert resolve_spec(spec, {"a": {"output": value}}, eval_budget=TemplateCostBudget())["args"] == {"it": "found"}
 
 
 def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
     wf = Workflow("w", defaults={"expected_duration": timedelta(minutes=2)})
     wf.task("own", expected_duration="1.5s", job={"argv": ["a"]})
     wf.task("general", job={"argv": ["a"]})
-    tasks = wf.parse().plan({}, run=RunContext(id="r", owner="me")).tasks
+    tasks = wf.parse().plan({}, run=RunAttributes(id="r", owner="me")).tasks
     assert [task.policy.expected_duration_s for task in tasks] == [1.5, 120]
 
 
@@ -190,7 +190,7 @@ def test_condition_operators_evaluate_as_in_python() -> None:
     for number, condition in enumerate(holds):
         wf.call("x.y", name=f"t{number}", task={"when": condition & True})
     wf.call("x.y", name="not", task={"when": n == [3, True]})
-    planned = wf.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
+    planned = wf.parse().plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
     assert [task.is_unresolved for task in planned] == [False] * len(holds) + [True]
     with pytest.raises(TypeError, match="combine conditions with & and"):
         bool(n > 2)
@@ -201,8 +201,8 @@ def test_condition_operators_evaluate_as_in_python() -> None:
 def test_attempt_number_can_be_referenced():
     flow = Workflow("w")
     flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
-    (task,) = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
-    assert resolve_spec(task.spec, {}, attempt=2, eval_budget=EvaluationBudget())["argv"] == [
+    (task,) = flow.parse().plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
+    assert resolve_spec(task.spec, {}, attempt=2, eval_budget=TemplateCostBudget())["argv"] == [
         "solve",
         "2",
         "solve-2.log",

@@ -14,9 +14,9 @@ import pytest
 
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.api.runs import RunDetailView, RunRequest
-from warrener.client import address, requests, responses
-from warrener.client.address import GatewayAddress
+from warrener.client import gateway_address, requests, responses
 from warrener.client.async_client import AsyncClient
+from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
 from warrener.client.sync_client import Client
 from warrener.core.errors import (
@@ -106,12 +106,12 @@ async def test_connection_error_traceback_omits_http_library_frames() -> None:
 def test_connection_error_in_fleet_suggests_serve_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
     refused = httpx.ConnectError("refused")
     assert "is `warrener serve gateway` running?" in str(
-        responses.build_unavailable_error(address.resolve_gateway_address("http://g:1", ""), refused)
+        responses.build_unavailable_error(gateway_address.resolve_gateway_address("http://g:1", ""), refused)
     )
     monkeypatch.delenv("WARRENER_GATEWAY", raising=False)
     monkeypatch.setenv("WARRENER_BROKER", "amqp://rabbit/")
     assert "is `warrener serve gateway` running?" in str(
-        responses.build_unavailable_error(address.resolve_gateway_address(None, ""), refused)
+        responses.build_unavailable_error(gateway_address.resolve_gateway_address(None, ""), refused)
     )
 
 
@@ -127,7 +127,7 @@ def test_refused_connection_is_not_retried_but_reset_is() -> None:
 def test_client_waits_for_gateway_that_is_still_starting(lock: str, waits: bool, tmp_path: Path) -> None:
     process = {"living": str(os.getpid()), "dead": str(2**22 + 1), "free": ""}[lock]
     at = GatewayAddress("here", "http://warrener", str(tmp_path / "gateway.sock"), "")
-    (tmp_path / address.UP_LOCK).write_text(process)
+    (tmp_path / gateway_address.UP_LOCK).write_text(process)
     error = responses.build_unavailable_error(at, httpx.ConnectError("refused"))
     delay_s = responses.RequestRetrier(
         HttpRequest("POST", "/runs", idempotent=False), overload_timeout_s=10
@@ -207,11 +207,11 @@ def test_invalid_priority_is_reported() -> None:
 def test_gateway_address_is_read_from_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_GATEWAY", "http://127.0.0.1:8080/")
     monkeypatch.setenv("WARRENER_TOKEN", "secret")
-    at = address.resolve_gateway_address(None, None)
+    at = gateway_address.resolve_gateway_address(None, None)
     assert (at.base_url, at.socket, at.headers) == ("http://127.0.0.1:8080", None, {"Authorization": "Bearer secret"})
-    assert address.resolve_gateway_address("unix:/tmp/x.sock", "").socket == "/tmp/x.sock"
+    assert gateway_address.resolve_gateway_address("unix:/tmp/x.sock", "").socket == "/tmp/x.sock"
     with pytest.raises(InvalidRequestError, match=r"not a valid gateway address \(got 'gateway:80'\)"):
-        address.resolve_gateway_address("gateway:80", None)
+        gateway_address.resolve_gateway_address("gateway:80", None)
 
 
 # ── Overloaded gateway (HTTP 429) ──

@@ -8,13 +8,13 @@ import pytest
 
 from warrener.broker.rabbitmq.connection import parse_broker_url
 from warrener.config.settings import Settings
-from warrener.core.credentials import strip_credentials
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.redaction import strip_credentials
 from warrener.db.store import parse_database_url
 from warrener.runtime.logs import hide_passwords
 from warrener.scheduling.alerts import redact_secrets
 from warrener_services.cli.settings_reference import format_value
-from warrener_services.gossip.broadcast import get_installation_addresses
+from warrener_services.gossip.discovery_and_config import get_installation_addresses
 
 ACCEPTED = ["sesame", "ses/ame", "/ses/ame/", "ses?ame", "ses#ame", "ses:ame", "ses/ame==", "sesame" * 200]
 REFUSED = ["ses@ame", "ses@am/e", "ses@am?e"]

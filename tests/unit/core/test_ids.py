@@ -13,7 +13,7 @@ from warrener.core.ids import (
     MAX_SHARDS,
     AttemptRef,
     RunId,
-    RunKey,
+    RunIdempotencyKey,
     TaskRef,
     choose_shard,
     get_creation_key,
@@ -58,13 +58,13 @@ def test_ids_created_in_same_millisecond_are_unique() -> None:
 
 @given(st.text(max_size=50), st.text(max_size=50), st.integers(1, MAX_SHARDS))
 def test_same_owner_and_key_map_to_same_shard(owner: str, key: str, shards: int) -> None:
-    shard = choose_shard(RunKey(owner, key), shards)
+    shard = choose_shard(RunIdempotencyKey(owner, key), shards)
     assert 0 <= shard < shards
-    assert shard == choose_shard(RunKey(owner, key), shards)
+    assert shard == choose_shard(RunIdempotencyKey(owner, key), shards)
 
 
 def test_project_affects_shard_of_key() -> None:
-    keys = [RunKey("me", str(number)) for number in range(64)]
+    keys = [RunIdempotencyKey("me", str(number)) for number in range(64)]
     assert [choose_shard(key._replace(project="flora"), 64) for key in keys] != [choose_shard(key, 64) for key in keys]
 
 
@@ -75,7 +75,7 @@ def test_project_name_cannot_look_like_run_id_or_path() -> None:
 
 
 def test_keys_spread_over_all_shards() -> None:
-    assert {choose_shard(RunKey("me", str(number)), 64) for number in range(2_000)} == set(range(64))
+    assert {choose_shard(RunIdempotencyKey("me", str(number)), 64) for number in range(2_000)} == set(range(64))
 
 
 @pytest.mark.parametrize("text", ["a", "0", "node-1", "a" * 64, "a-b-c"])

@@ -13,16 +13,16 @@ from warrener.core.task_states import (
     LEASED_STATES,
     TRANSITIONS,
     TaskState,
-    Transition,
+    TaskTransition,
     apply_transition,
     can_transition,
 )
 
-PAIRS = list(itertools.product(TaskState, Transition))
+PAIRS = list(itertools.product(TaskState, TaskTransition))
 
 
 @pytest.mark.parametrize(("state", "transition"), PAIRS)
-def test_only_transitions_in_table_are_allowed(state: TaskState, transition: Transition) -> None:
+def test_only_transitions_in_table_are_allowed(state: TaskState, transition: TaskTransition) -> None:
     if can_transition(state, transition):
         assert apply_transition(state, transition) is TRANSITIONS[state, transition]
     else:
@@ -31,9 +31,9 @@ def test_only_transitions_in_table_are_allowed(state: TaskState, transition: Tra
 
 
 def test_only_reopening_leaves_a_final_state() -> None:
-    assert {transition for state, transition in TRANSITIONS if state in FINAL_TASK_STATES} == {Transition.REOPEN}
-    assert {state for state, transition in TRANSITIONS if transition is Transition.REOPEN} <= FINAL_TASK_STATES
-    assert {after for (_, transition), after in TRANSITIONS.items() if transition is Transition.REOPEN} == {
+    assert {transition for state, transition in TRANSITIONS if state in FINAL_TASK_STATES} == {TaskTransition.REOPEN}
+    assert {state for state, transition in TRANSITIONS if transition is TaskTransition.REOPEN} <= FINAL_TASK_STATES
+    assert {after for (_, transition), after in TRANSITIONS.items() if transition is TaskTransition.REOPEN} == {
         TaskState.WAITING
     }
 
@@ -49,8 +49,8 @@ def test_every_state_can_reach_final_state(state: TaskState) -> None:
 
 @pytest.mark.parametrize("state", sorted(IN_FLIGHT_STATES))
 def test_in_flight_attempt_can_succeed_or_be_cancelled(state: TaskState) -> None:
-    assert can_transition(state, Transition.SUCCEED)
-    assert state is TaskState.CANCELLING or can_transition(state, Transition.CANCEL)
+    assert can_transition(state, TaskTransition.SUCCEED)
+    assert state is TaskState.CANCELLING or can_transition(state, TaskTransition.CANCEL)
 
 
 def test_leased_states_are_in_flight_and_not_final() -> None:
@@ -59,7 +59,7 @@ def test_leased_states_are_in_flight_and_not_final() -> None:
 
 
 def test_every_transition_appears_in_table() -> None:
-    assert {transition for _, transition in TRANSITIONS} == set(Transition)
+    assert {transition for _, transition in TRANSITIONS} == set(TaskTransition)
 
 
 def _reachable(start: TaskState) -> set[TaskState]:

@@ -12,12 +12,12 @@ from traceback import format_exception
 import pytest
 
 from warrener.broker.factory import open_broker
-from warrener.client.address import resolve_gateway_address
+from warrener.client.gateway_address import resolve_gateway_address
 from warrener.core.errors import InvalidRequestError
 from warrener.db.postgresql import PostgresqlDriver
 from warrener.db.store import open_store, parse_database_url
 from warrener.membership.factory import open_membership
-from warrener_services.gossip.alerting.routes import validate_webhook_url
+from warrener_services.gossip.alerting.routing import validate_webhook_url
 from warrener_services.gossip.alerting.smtp import parse_server_url
 
 

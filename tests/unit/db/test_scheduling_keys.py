@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.scheduling.placement.resources import ResourceVector

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from warrener.environments.base import EnvironmentRequest
-from warrener.workflow.spec.kinds import EnvSpec
+from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec
 from warrener_services.env_setup.store import compute_digest
 
 PLATFORM, NEWER = '{"libc": "glibc 2.36"}', '{"libc": "glibc 2.37"}'
 
 
 def digest(platform: str = PLATFORM, **fields: object) -> str:
-    spec = EnvSpec.model_validate(fields)
+    spec = EnvironmentTaskSpec.model_validate(fields)
     return compute_digest(EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python), platform)
 
 

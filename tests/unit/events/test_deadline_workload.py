@@ -16,7 +16,7 @@ from tests.support.cluster_harness import ClusterHarness, sleep_job
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import run_sync
 from warrener.db.base import Transaction
-from warrener.events.datasets import Announcement, announce
+from warrener.events.datasets import DatasetAnnouncement, announce
 from warrener.events.journal import open_journal
 from warrener_services.scheduler.events.processor import EventProcessor
 
@@ -47,7 +47,7 @@ def simulate_day(cluster: ClusterHarness, created_s: dict[str, float]) -> None:
 
     def announce_next(tx: Transaction) -> None:
         with open_journal(tx, harness.now) as journal:
-            announce(journal, "default", [Announcement(f"granules/{pending.pop(0)}", "satellite")])
+            announce(journal, "default", [DatasetAnnouncement(f"granules/{pending.pop(0)}", "satellite")])
 
     while pending:
         cluster.run_for(created_s[pending[0]] - cluster.now_s)

@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, force_chunking
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 
 
 def test_subscription_receives_events_for_tasks_ended_by_skip(
@@ -30,7 +30,7 @@ def test_no_wait_is_lost_by_crash_between_chunks(
     with force_chunking(monkeypatch):
         events_harness.transact(
             lambda tx: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", events_harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", events_harness.now)]))
             )
         )
         for _ in range(3):

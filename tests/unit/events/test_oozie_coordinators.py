@@ -10,9 +10,9 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import make_job_worker
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener_plugins.importers.base import ImportResult
 from warrener_plugins.importers.oozie.coordinator import import_application
 
@@ -37,7 +37,7 @@ def import_coordinator(directory: Path, parts: str = "", **given: str) -> Import
     (directory / "w/workflow.xml").write_text(WORKFLOW)
     (directory / "c.xml").write_text(COORDINATOR % parts)
     return import_application(
-        "c.xml", ConfinedDirectory(directory), given=GIVEN | {"every": "60", "zone": "UTC", "value": "x"} | given
+        "c.xml", ConfinedFileReader(directory), given=GIVEN | {"every": "60", "zone": "UTC", "value": "x"} | given
     )
 
 
@@ -74,7 +74,7 @@ def announce_days(events_harness: EventsHarness, *days: str) -> list[str]:
 def test_apache_examples_wait_for_three_done_flags_and_announce_output(
     events_harness: EventsHarness, file: str
 ) -> None:
-    made = import_application(f"{file}.xml", ConfinedDirectory(APACHE), given=GIVEN)
+    made = import_application(f"{file}.xml", ConfinedFileReader(APACHE), given=GIVEN)
     assert made.definition["tasks"]["action"].get("deadline") == ("30m" if "sla" in file else None)
     deploy_and_advance(events_harness, made)
     assert not events_harness.list_in_flight()
@@ -92,7 +92,7 @@ def test_apache_examples_wait_for_three_done_flags_and_announce_output(
 
 def test_duplicate_input_name_is_rejected() -> None:
     with pytest.raises(InvalidWorkflowError, match=r"xml:\d+: duplicate <data-in> 'input'"):
-        import_application("tests/coord-dataset-endOfMonths.xml", ConfinedDirectory(APACHE), given={})
+        import_application("tests/coord-dataset-endOfMonths.xml", ConfinedFileReader(APACHE), given={})
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_dataset_can_have_same_uri_for_all_instances(events_harness: EventsHarne
     import_coordinator(tmp_path)
     (tmp_path / "c.xml").write_text(COORDINATOR.replace("${MONTH}${DAY}", "all") % inputs(a="current(0)"))
     given = GIVEN | {"every": "60", "zone": "UTC", "value": "${coord:dataIn('a')}"}
-    deploy_and_advance(events_harness, import_application("c.xml", ConfinedDirectory(tmp_path), given=given))
+    deploy_and_advance(events_harness, import_application("c.xml", ConfinedFileReader(tmp_path), given=given))
     assert announce_days(events_harness, "0301") == ["s3:all"]
 
 
@@ -216,7 +216,7 @@ def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp
     members = "".join(member % (name, name != "off", name) for name in ("a", "b", "off"))
     (tmp_path / "b.xml").write_text(f'<bundle-app name="all">{members}</bundle-app>')
     for item in import_application(
-        "b.xml", ConfinedDirectory(tmp_path), given=GIVEN | {"every": "60", "zone": "UTC"}
+        "b.xml", ConfinedFileReader(tmp_path), given=GIVEN | {"every": "60", "zone": "UTC"}
     ).bundle:
         events_harness.client.deploy(item)
     assert [item.workflow for item in events_harness.client.pause_schedules("all")] == ["all-a", "all-b"]
@@ -232,7 +232,7 @@ def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp
 
 def test_shifting_by_days_keeps_wall_time_but_by_hours_does_not() -> None:
     def moved(how: str) -> Any:
-        return compile_expression(f"'2026-03-29T10:00Z' | {how}").render({}, RenderBudget(EvaluationBudget()))
+        return compile_expression(f"'2026-03-29T10:00Z' | {how}").render({}, TemplateOutputBudget(TemplateCostBudget()))
 
     assert moved("shift(-1, 'days', 'Europe/Berlin')") == "2026-03-28T12:00:00+01:00"
     assert moved("shift(-24, 'hours', 'Europe/Berlin')") == "2026-03-28T11:00:00+01:00"
@@ -278,7 +278,9 @@ def test_month_and_day_lengths_follow_time_zone(tmp_path: Path, call: str, zone:
         "params"
     ]["got"]
     assert (
-        compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, RenderBudget(EvaluationBudget()))
+        compile_expression(template[2:-2]).render(
+            {"run": {"logical_time": time}}, TemplateOutputBudget(TemplateCostBudget())
+        )
         == expected
     )
 

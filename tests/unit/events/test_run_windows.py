@@ -11,12 +11,12 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, job, make_job_worker, run_sync
 from warrener.core.errors import InvalidRequestError
 from warrener.core.timezones import get_timezone
-from warrener.db.changes import ChangeSet, CommandChanges
+from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.queries import retention
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.ordering import NEVER
-from warrener.scheduling.timetables.windows import parse_window
+from warrener.scheduling.timetables.relative_windows import parse_window
 
 
 def start_waiting_run(events_harness: EventsHarness, runs: str, **more: Any) -> str:
@@ -357,7 +357,7 @@ def test_requested_retry_counts_before_scheduler_has_processed_it(events_harness
         )
     )
     events_harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(up, "rerun", events_harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(up, "rerun", events_harness.now)])))
     )
     for _ in range(2):
         run_sync(events_harness.event_processor.step())

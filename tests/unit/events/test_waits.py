@@ -10,8 +10,8 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.messages.heartbeats import HeldAttempt
-from warrener.messages.usage import ProgressReport
+from warrener.messages.heartbeats import HeartbeatAttempt
+from warrener.messages.usage_and_progress import ProgressReport
 from warrener.workflow.planning.definition import WorkflowDefinition
 
 GOT = {"got": "{{ awaited }}"}
@@ -247,7 +247,7 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
 
     def heartbeat(**progress: Any) -> None:
         events_harness.deliver(
-            worker.heartbeat(attempts=[HeldAttempt(**dict(grant), progress=ProgressReport(**progress))])
+            worker.heartbeat(attempts=[HeartbeatAttempt(**dict(grant), progress=ProgressReport(**progress))])
         )
         events_harness.advance_and_settle(seconds=2)
 

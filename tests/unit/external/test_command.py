@@ -16,12 +16,12 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.external.base import ADAPTERS
 from warrener.messages.reports import AttemptOutcome
 from warrener_plugins.external import executor
-from warrener_plugins.testing.external_adapters import ExternalAdapterSuite
+from warrener_plugins.testing.external_adapters import ExternalAdapterTestSuite
 
 NAP = yaml.safe_load(read_doc_example("yaml", "systems:"))["systems"]["command-nap"]
 
 
-class TestCommandAdapter(ExternalAdapterSuite):
+class TestCommandAdapter(ExternalAdapterTestSuite):
     @pytest.fixture
     def create_adapter(self, tmp_path: Path) -> Any:
         return lambda: ADAPTERS.load("command")({**NAP, "env": {"JOBS": str(tmp_path)}}, Settings())

@@ -15,7 +15,7 @@ from tests.support.external_job_harness import ExternalJobHarness
 from warrener.client.requests import HttpRequest
 from warrener.config.settings import Settings
 from warrener.external.base import ADAPTERS
-from warrener_plugins.testing.external_adapters import ExternalAdapterSuite
+from warrener_plugins.testing.external_adapters import ExternalAdapterTestSuite
 
 
 class JobApiHandler(BaseHTTPRequestHandler):
@@ -49,7 +49,7 @@ def service() -> Iterator[Any]:
         server.shutdown()
 
 
-class TestHttpAdapter(ExternalAdapterSuite):
+class TestHttpAdapter(ExternalAdapterTestSuite):
     @pytest.fixture
     def create_adapter(self, service: Any) -> Any:
         url = f"http://127.0.0.1:{service.server_port}/jobs"

@@ -24,7 +24,7 @@ from warrener.external import registry
 from warrener.external.registry import get_adapter
 from warrener.plugins import list_entry_points
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener_plugins.testing.converters import ConverterSuite
+from warrener_plugins.testing.converters import FormatConverterTestSuite
 
 SPOOL = {"external": {"name": "spool"}}
 READER = {"external": {"name": "spool", "args": {"of": "tasks.a.output is {{ tasks.a.output }}"}}}
@@ -45,7 +45,7 @@ def entry_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pa
     sys.modules.pop("spool", None)
 
 
-class TestDocumentedConverter(ConverterSuite):
+class TestDocumentedConverter(FormatConverterTestSuite):
     @pytest.fixture
     def name(self) -> str:
         return "csv-to-json"

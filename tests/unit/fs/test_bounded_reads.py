@@ -15,7 +15,7 @@ from warrener.fs.safe_io import MAX_INPUT_BYTES, read_text_limited
 from warrener.workflow.loader import load_workflow
 from warrener_services.cli.commands import events
 from warrener_services.cli.commands.archive import import_
-from warrener_services.cli.parsing import read_definition, read_mapping
+from warrener_services.cli.input_parsing import read_definition, read_mapping
 
 
 class EndlessStream(io.RawIOBase):

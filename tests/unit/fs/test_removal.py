@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.fs.removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
+from warrener.fs.tree_removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
 from warrener.maintenance.site_cleanup import CleanupStoppedError
 
 
@@ -79,7 +79,7 @@ def test_directories_without_permissions_are_removed(tmp_path: Path) -> None:
     script = """
 import ctypes, os, sys
 from pathlib import Path
-from warrener.fs.removal import empty_trash, move_to_trash
+from warrener.fs.tree_removal import empty_trash, move_to_trash
 top = Path(sys.argv[1])
 if os.getuid() == 0:  # whom no rights stop
     os.chown(top, 65534, 65534)
@@ -107,7 +107,7 @@ def test_mount_point_and_its_contents_are_not_removed(tmp_path: Path) -> None:
     script = """
 import subprocess, sys
 from pathlib import Path
-from warrener.fs.removal import empty_trash, move_to_trash
+from warrener.fs.tree_removal import empty_trash, move_to_trash
 top = Path(sys.argv[1])
 subprocess.run(["mount", "--bind", top / "precious", top / "runs/one/deep/mount"], check=True)
 move_to_trash(top / "runs", "one")

@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.transfers import open_transfers
 from warrener.core.ids import InstanceId, RunId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.work_directory import remove_stale_outputs
 from warrener.messages.dispatches import Dispatch
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 
 RUN = RunId("0123456789abcdef")
@@ -43,7 +43,7 @@ class Staging:
         )  # fmt: skip
         transfers = open_transfers(self.site, stage_roots=[self._source])
         await StageExecutor(transfers).execute(
-            Assignment(dispatch, self.site, "", InstanceId("b"), None, lambda *_: None)
+            AssignedAttempt(dispatch, self.site, "", InstanceId("b"), None, lambda *_: None)
         )
         await transfers.close()
 

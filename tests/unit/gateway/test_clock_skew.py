@@ -16,8 +16,8 @@ from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.ids import RunId
 from warrener.db.store import SqlStore
-from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.submission_admission import accept_submission
 
 
 class WrongClock:

@@ -1,4 +1,4 @@
-"""Tests for `MemberRegistry`, the gateway's list of gossip members."""
+"""Tests for `GossipMemberRegistry`, the gateway's list of gossip members."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from warrener.api.admin import WorkerView
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.membership import tags
-from warrener.messages.control import MemberInfo, MembershipUpdate
-from warrener_services.gateway.registries import MemberRegistry
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
+from warrener_services.gateway.cluster_status import GossipMemberRegistry
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
@@ -27,16 +27,16 @@ WORKER = WorkerView(
 )
 
 
-def seen(status: Any = "alive", **member_tags: str) -> MemberInfo:
-    return MemberInfo(name="hare-1", status=status, address="10.0.0.1:7946", tags=member_tags)
+def seen(status: Any = "alive", **member_tags: str) -> GossipMemberInfo:
+    return GossipMemberInfo(name="hare-1", status=status, address="10.0.0.1:7946", tags=member_tags)
 
 
 def tag_of(instance_id: str = "b1") -> str:
-    return tags.format_worker_tag(tags.WorkerTag(TaskKind.JOB, "up", instance_id, 2, 4, site="local", load=0.7))
+    return tags.format_worker_tag(tags.WorkerGossipTag(TaskKind.JOB, "up", instance_id, 2, 4, site="local", load=0.7))
 
 
 def test_worker_shows_member_status_and_time_of_last_change() -> None:
-    members = MemberRegistry()
+    members = GossipMemberRegistry()
     members.record_update(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], is_snapshot=True), NOW)
     alive = members.add_gossip_status(WORKER)
     assert (alive.gossip, alive.gossip_since) == ("alive", NOW)
@@ -50,13 +50,13 @@ def test_worker_shows_member_status_and_time_of_last_change() -> None:
 
 
 def test_tag_of_previous_worker_instance_is_ignored() -> None:
-    members = MemberRegistry()
+    members = GossipMemberRegistry()
     members.record_update(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(instance_id="b0")})]), NOW)
     assert members.add_gossip_status(WORKER).tag is None
 
 
 def test_failed_member_is_listed_with_its_workers_for_one_day() -> None:
-    members = MemberRegistry()
+    members = GossipMemberRegistry()
     members.record_update(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], is_snapshot=True), NOW)
     members.record_update(MembershipUpdate(members=[seen("failed")]), NOW)
     (member,) = members.list(NOW + timedelta(hours=23))
@@ -67,8 +67,11 @@ def test_failed_member_is_listed_with_its_workers_for_one_day() -> None:
 
 
 def test_query_only_member_is_flagged() -> None:
-    members = MemberRegistry()
-    seen = [MemberInfo(name="a", status="alive"), MemberInfo(name="find-b", status="alive", tags={"query-only": "1"})]
+    members = GossipMemberRegistry()
+    seen = [
+        GossipMemberInfo(name="a", status="alive"),
+        GossipMemberInfo(name="find-b", status="alive", tags={"query-only": "1"}),
+    ]
     members.record_update(MembershipUpdate(members=seen, is_snapshot=True), NOW)
     assert [(member.name, member.is_query_only) for member in members.list(NOW)] == [
         ("a", False),

@@ -10,7 +10,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext, RunPlan
+from warrener.workflow.planning.plan import RunAttributes, RunPlan
 from warrener.workflow.planning.revision import add_all_generated_tasks
 from warrener_services.gateway.rescue_files import (
     compute_task_digests,
@@ -29,7 +29,7 @@ TASKS: dict[str, Any] = {
 
 def plan(tasks: dict[str, Any], x: int = 1) -> RunPlan:
     definition = {"workflow": "w", "params": {"x": 1}, "tasks": tasks}
-    return WorkflowDefinition.parse(definition).plan({"x": x}, run=RunContext("r1", "me"))
+    return WorkflowDefinition.parse(definition).plan({"x": x}, run=RunAttributes("r1", "me"))
 
 
 def rescue() -> dict[str, Json]:
@@ -154,7 +154,7 @@ def plan_after_failure(
     """
 
     def planned(definition: WorkflowDefinition) -> RunPlan:
-        return definition.plan({}, run=RunContext("r1", "me"))
+        return definition.plan({}, run=RunAttributes("r1", "me"))
 
     written, outputs = {"workflow": "w", "tasks": tasks, **top}, outputs or {}
     old = planned(WorkflowDefinition.parse(add_all_generated_tasks(written, outputs)))

@@ -22,8 +22,8 @@ from warrener.core.ids import RunId
 from warrener_services.gateway import run_commands
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
-from warrener_services.gateway.routes.revisions import change
 from warrener_services.gateway.routes.run_commands import approve, pause, rerun, skip
+from warrener_services.gateway.routes.run_revisions import change
 
 CHAIN = {"a": call(), "b": call(needs=["a"], timeout="1h")}
 

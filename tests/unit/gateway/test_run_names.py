@@ -8,7 +8,7 @@ from tests.support.events_harness import EventsHarness
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import new_run_id
-from warrener.workflow.planning import submission
+from warrener.workflow.planning import run_admission
 
 TASKS = {"a": {"job": {"argv": ["true"]}}}
 
@@ -29,7 +29,7 @@ def resolve(harness: EventsHarness, name: str) -> str:
 def shared_prefix(monkeypatch: pytest.MonkeyPatch) -> str:
     """Make the IDs of all submitted runs start with the returned prefix."""
     prefix = "k7f2"
-    monkeypatch.setattr(submission, "new_run_id", lambda *args: prefix + new_run_id(*args)[len(prefix) :])
+    monkeypatch.setattr(run_admission, "new_run_id", lambda *args: prefix + new_run_id(*args)[len(prefix) :])
     return prefix
 
 

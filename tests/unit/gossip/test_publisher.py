@@ -16,15 +16,23 @@ from warrener.broker.base import MAX_BODY_BYTES, Message, QueueDeclaration
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
-from warrener.membership.base import Member, MembershipChange, MemberStatus
+from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
 from warrener.messages.base import decode, encode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener_services.gossip.listener import HealthListener, OutageTracker
-from warrener_services.gossip.publisher import MembershipPublisher, MembershipUpdateBuffer, PendingUpdate, encode_update
+from warrener_services.gossip.health_listener import HealthListener, OutageTracker
+from warrener_services.gossip.membership_publisher import (
+    MembershipPublisher,
+    MembershipUpdateBuffer,
+    PendingMembershipUpdate,
+    encode_update,
+)
 
-A, B = Member("a", MemberStatus.ALIVE, "10.0.0.1:7946"), Member("b", MemberStatus.ALIVE, "10.0.0.2:7946", {"free": "1"})
-B_FAILED = Member("b", MemberStatus.FAILED, "10.0.0.2:7946", {"free": "1"})
+A, B = (
+    GossipMember("a", MemberStatus.ALIVE, "10.0.0.1:7946"),
+    GossipMember("b", MemberStatus.ALIVE, "10.0.0.2:7946", {"free": "1"}),
+)
+B_FAILED = GossipMember("b", MemberStatus.FAILED, "10.0.0.2:7946", {"free": "1"})
 
 
 class ScriptedMembership:
@@ -42,7 +50,7 @@ class ScriptedMembership:
                 raise step
             yield step
 
-    async def list_members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[GossipMember]:
         return ()
 
     async def get_local_name(self) -> str | None:
@@ -114,7 +122,7 @@ class GossipTestbed:
                 await running
             await self.broker.close()
 
-    def emit_change(self, *members: Member, full: bool = False) -> None:
+    def emit_change(self, *members: GossipMember, full: bool = False) -> None:
         self.gossip.script.put_nowait(MembershipChange(members, is_snapshot=full))
 
     async def next_message(self) -> MembershipUpdate:
@@ -293,11 +301,11 @@ async def test_broker_unavailable_at_startup_is_retried():
 async def test_changes_are_coalesced_while_broker_is_slow():
     publisher = MembershipUpdateBuffer()
     publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
-    assert await publisher.wait_for_update() == PendingUpdate((A, B), is_snapshot=True)
+    assert await publisher.wait_for_update() == PendingMembershipUpdate((A, B), is_snapshot=True)
     publisher.apply_change(MembershipChange([B_FAILED], is_snapshot=False))
     publisher.apply_change(MembershipChange([A], is_snapshot=False))
     publisher.apply_change(MembershipChange([B], is_snapshot=False))
-    assert await publisher.wait_for_update() == PendingUpdate((B,), is_snapshot=False)
+    assert await publisher.wait_for_update() == PendingMembershipUpdate((B,), is_snapshot=False)
 
 
 async def test_stale_snapshot_is_not_published():
@@ -309,12 +317,12 @@ async def test_stale_snapshot_is_not_published():
     await asyncio.sleep(0)
     assert not waiting.done()
     publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
-    assert await waiting == PendingUpdate((A, B), is_snapshot=True)
+    assert await waiting == PendingMembershipUpdate((A, B), is_snapshot=True)
 
 
 def test_oversized_snapshot_is_split_into_partial_updates():
-    members = [Member(f"m{n}", MemberStatus.ALIVE, "", {"note": "x" * 480}) for n in range(3000)]
-    bodies = list(encode_update(PendingUpdate(members, is_snapshot=True)))
+    members = [GossipMember(f"m{n}", MemberStatus.ALIVE, "", {"note": "x" * 480}) for n in range(3000)]
+    bodies = list(encode_update(PendingMembershipUpdate(members, is_snapshot=True)))
     read = [decode(MembershipUpdate.KIND, body, MembershipUpdate) for body in bodies]
     assert len(bodies) > 1
     assert max(map(len, bodies)) <= MAX_BODY_BYTES

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.membership import get_alive_names
-from warrener.membership.base import Member, MembershipChange, MemberStatus
-from warrener_services.gossip.snapshot import (
+from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
+from warrener_services.gossip.membership_events import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
@@ -19,7 +19,7 @@ from warrener_services.gossip.snapshot import (
 )
 
 members = st.builds(
-    Member,
+    GossipMember,
     name=st.sampled_from(["a", "b", "c", "d"]),
     status=st.sampled_from(MemberStatus),
     address=st.sampled_from(["10.0.0.1:7946", "10.0.0.2:7946"]),
@@ -39,8 +39,8 @@ def apply_changes(*changes: MembershipChange) -> MembershipSnapshot:
     return snapshot
 
 
-def member(status: MemberStatus, **tags: str) -> Member:
-    return Member("a", status, "10.0.0.1:7946", tags)
+def member(status: MemberStatus, **tags: str) -> GossipMember:
+    return GossipMember("a", status, "10.0.0.1:7946", tags)
 
 
 @given(changes=st.lists(partials, max_size=6), full=fulls, shuffled=st.randoms())

@@ -15,15 +15,21 @@ import pytest
 from tests.support.worker_harness import virtual_time
 from warrener.core.ids import RunId, TaskRef
 from warrener.targets.base import JobFinished, JobLost
-from warrener.targets.host import CommandResult
-from warrener_plugins.hpc.batch.base import BatchCommand, BatchMember, JobArray, SubmitDeferred, SubmitUnconfirmed
-from warrener_plugins.hpc.batch.command_runner import SLOWDOWN_DURATION_S, RateLimitedRunner
-from warrener_plugins.hpc.batch.queue import BatchQueueCache
+from warrener.targets.host_checks import HostCommandResult
+from warrener_plugins.hpc.batch.attempt_starter import NodeExclusionList
+from warrener_plugins.hpc.batch.base import (
+    BatchSubmitDeferred,
+    BatchSubmitUnconfirmed,
+    BatchSystemCommand,
+    JobArray,
+    JobArrayMember,
+)
+from warrener_plugins.hpc.batch.command_runner import SLOWDOWN_DURATION_S, RateLimitedCommandRunner
+from warrener_plugins.hpc.batch.job_array_files import AttemptToSubmit, JobArrayFileStore, StoredJobArray
+from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
-from warrener_plugins.hpc.batch.starter import NodeExclusionList
 from warrener_plugins.hpc.batch.status_files import read_status_files, save_verdict
-from warrener_plugins.hpc.batch.store import AttemptSubmission, BatchStore, StoredBatch
-from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSubmitter, JobCounts
+from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchJobCounts, JobArraySubmitter
 
 HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
 
@@ -31,11 +37,11 @@ HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
 class ScriptedCommandRunner:
     """A command runner that returns scripted results, and records each command with its time."""
 
-    def __init__(self, answer: Callable[[str, BatchCommand[Any]], CommandResult]) -> None:
+    def __init__(self, answer: Callable[[str, BatchSystemCommand[Any]], HostCommandResult]) -> None:
         self._answer = answer
         self.calls: list[tuple[float, tuple[str, ...]]] = []
 
-    async def run(self, command: BatchCommand[Any]) -> Any:
+    async def run(self, command: BatchSystemCommand[Any]) -> Any:
         self.calls.append((asyncio.get_running_loop().time(), tuple(command.argv)))
         return command.parse(self._answer(command.argv[0], command))
 
@@ -44,7 +50,7 @@ class ScriptedCommandRunner:
 
 
 class InMemoryBatchStore:
-    """An in-memory replacement for `BatchStore`."""
+    """An in-memory replacement for `JobArrayFileStore`."""
 
     def __init__(self) -> None:
         self.sizes: list[int] = []
@@ -53,11 +59,11 @@ class InMemoryBatchStore:
     def find_started_id(self, name: str) -> str | None:
         return self.started.get(name)
 
-    def create(self, attempts: Collection[AttemptSubmission]) -> StoredBatch:
+    def create(self, attempts: Collection[AttemptToSubmit]) -> StoredJobArray:
         self.sizes.append(len(attempts))
         name = f"wr{len(self.sizes):012}"
         members = [attempt.directory.name for attempt in attempts]
-        return StoredBatch(JobArray(name, Path("/batches", name), len(members), "true"), members, None)
+        return StoredJobArray(JobArray(name, Path("/batches", name), len(members), "true"), members, None)
 
     def record_submitted(self, name: str, number: str) -> None:
         pass
@@ -66,15 +72,17 @@ class InMemoryBatchStore:
         pass
 
 
-def accept_all(command: str, query: BatchCommand[Any]) -> CommandResult:
-    return CommandResult(0, "7" if command == "sbatch" else HEADER)
+def accept_all(command: str, query: BatchSystemCommand[Any]) -> HostCommandResult:
+    return HostCommandResult(0, "7" if command == "sbatch" else HEADER)
 
 
 # ── Rate limits ──
 
 
-def make_rate_limited_runner(runner: ScriptedCommandRunner) -> RateLimitedRunner:
-    return RateLimitedRunner(runner, SlurmBatchSystem().is_rate_limited, queries_per_minute=6, updates_per_second=2)
+def make_rate_limited_runner(runner: ScriptedCommandRunner) -> RateLimitedCommandRunner:
+    return RateLimitedCommandRunner(
+        runner, SlurmBatchSystem().is_rate_limited, queries_per_minute=6, updates_per_second=2
+    )
 
 
 @virtual_time
@@ -92,7 +100,7 @@ async def test_commands_to_batch_system_are_rate_limited() -> None:
 @virtual_time
 async def test_rate_limit_warning_halves_request_rate_for_ten_minutes() -> None:
     text = ["squeue: error: RPC rate limited 3 times. Sleeping for 4 seconds then trying again."]
-    runner = ScriptedCommandRunner(lambda _, __: CommandResult(0, HEADER, text.pop() if text else ""))
+    runner = ScriptedCommandRunner(lambda _, __: HostCommandResult(0, HEADER, text.pop() if text else ""))
     limited = make_rate_limited_runner(runner)
     for _ in range(31):
         await limited.run(SlurmBatchSystem().build_status_command())
@@ -105,19 +113,19 @@ async def test_rate_limit_warning_halves_request_rate_for_ten_minutes() -> None:
 
 
 def submitter(
-    runner: ScriptedCommandRunner, directories: InMemoryBatchStore, present: Callable[[], JobCounts]
-) -> BatchSubmitter:
-    return BatchSubmitter(directories, SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, present)  # type: ignore[arg-type]
+    runner: ScriptedCommandRunner, directories: InMemoryBatchStore, present: Callable[[], BatchJobCounts]
+) -> JobArraySubmitter:
+    return JobArraySubmitter(directories, SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, present)  # type: ignore[arg-type]
 
 
-def attempt(number: int) -> AttemptSubmission:
-    return AttemptSubmission(Path("/attempts", str(number)), (), has_secrets=False)
+def attempt(number: int) -> AttemptToSubmit:
+    return AttemptToSubmit(Path("/attempts", str(number)), (), has_secrets=False)
 
 
-async def submit_in_a_stream(to: BatchSubmitter, number: int, every_s: float) -> None:
+async def submit_in_a_stream(to: JobArraySubmitter, number: int, every_s: float) -> None:
     async def one(location: int) -> None:
         await asyncio.sleep(location * every_s)
-        assert isinstance(await to.submit(attempt(location)), StoredBatch)
+        assert isinstance(await to.submit(attempt(location)), StoredJobArray)
 
     await asyncio.gather(*(one(location) for location in range(number)))
 
@@ -125,14 +133,14 @@ async def submit_in_a_stream(to: BatchSubmitter, number: int, every_s: float) ->
 @virtual_time
 async def test_single_attempt_is_submitted_without_waiting_for_batch() -> None:
     runner, directories = ScriptedCommandRunner(accept_all), InMemoryBatchStore()
-    await submit_in_a_stream(submitter(runner, directories, lambda: JobCounts(0, 0)), 3, every_s=20.0)
+    await submit_in_a_stream(submitter(runner, directories, lambda: BatchJobCounts(0, 0)), 3, every_s=20.0)
     assert runner.times("sbatch") == pytest.approx([0.2, 20.2, 40.2])
 
 
 @virtual_time
 async def test_batch_with_started_job_is_confirmed_while_batch_system_is_down() -> None:
-    runner, directories = ScriptedCommandRunner(lambda _, __: CommandResult(None)), InMemoryBatchStore()
-    to = submitter(runner, directories, lambda: JobCounts(0, 0))
+    runner, directories = ScriptedCommandRunner(lambda _, __: HostCommandResult(None)), InMemoryBatchStore()
+    to = submitter(runner, directories, lambda: BatchJobCounts(0, 0))
     late, earlier, behind = (directories.create([attempt(number)]) for number in range(3))
     confirming = asyncio.create_task(to.confirm(late))
     await asyncio.sleep(100)
@@ -153,13 +161,11 @@ async def test_batch_with_started_job_is_confirmed_while_batch_system_is_down() 
     [("{} 1 77_1 node", "77"), ("", None), ("damaged", None), ("wr000000000000 1 77_1", None), ("{} 1 x", None)],
 )
 def test_only_job_of_same_batch_confirms_submission(tmp_path: Path, owner: str, number: str | None) -> None:
-    directories, attempts = BatchStore(tmp_path / "batches"), [tmp_path / "waits", tmp_path / "taken"]
+    directories, attempts = JobArrayFileStore(tmp_path / "batches"), [tmp_path / "waits", tmp_path / "taken"]
     for directory in attempts:
         directory.mkdir()
         (directory / "spec").touch()
-    name = directories.create(
-        [AttemptSubmission(directory, (), has_secrets=False) for directory in attempts]
-    ).batch.name
+    name = directories.create([AttemptToSubmit(directory, (), has_secrets=False) for directory in attempts]).batch.name
     (tmp_path / "taken" / "owner").write_text(owner.format(name))
     assert directories.find_started_id(name) == number
     assert not (tmp_path / "waits" / "owner").exists()
@@ -169,7 +175,7 @@ def test_only_job_of_same_batch_confirms_submission(tmp_path: Path, owner: str, 
 async def test_batches_grow_when_many_jobs_are_queued() -> None:
     runner, directories = ScriptedCommandRunner(accept_all), InMemoryBatchStore()
     await submit_in_a_stream(
-        submitter(runner, directories, lambda: JobCounts(*[sum(directories.sizes)] * 2)), 10_000, every_s=0.01
+        submitter(runner, directories, lambda: BatchJobCounts(*[sum(directories.sizes)] * 2)), 10_000, every_s=0.01
     )
     assert sum(directories.sizes) == 10_000
     assert len(directories.sizes) <= 40
@@ -185,25 +191,25 @@ async def test_batches_grow_when_many_jobs_are_queued() -> None:
 )
 def test_submission_is_deferred_while_host_cannot_reach_slurm(description: str) -> None:
     query = SlurmBatchSystem().build_submit_command(JobArray("wr1", Path("/batches/wr1"), 1, "true"))
-    assert isinstance(query.parse(CommandResult(1, stderr=description)), SubmitDeferred)
+    assert isinstance(query.parse(HostCommandResult(1, stderr=description)), BatchSubmitDeferred)
 
 
 @virtual_time
 async def test_submit_limit_defers_submissions_until_tenth_of_jobs_have_left() -> None:
     description = "sbatch: error: AssocMaxSubmitJobLimit\nsbatch: error: Batch job submission failed: Job violates"
     runner, directories, there = (
-        ScriptedCommandRunner(lambda *_: CommandResult(1, stderr=description)),
+        ScriptedCommandRunner(lambda *_: HostCommandResult(1, stderr=description)),
         InMemoryBatchStore(),
-        [JobCounts(1000, 900)],
+        [BatchJobCounts(1000, 900)],
     )
     to = submitter(runner, directories, lambda: there[0])
     answers = await asyncio.gather(*(to.submit(attempt(number)) for number in range(1200)))
-    assert all(isinstance(answer, SubmitDeferred) for answer in answers)
+    assert all(isinstance(answer, BatchSubmitDeferred) for answer in answers)
     request = len(runner.calls)
     assert request < 12
-    assert isinstance(await to.submit(attempt(0)), SubmitDeferred)
+    assert isinstance(await to.submit(attempt(0)), BatchSubmitDeferred)
     assert len(runner.calls) == request
-    there[0] = JobCounts(899, 800)
+    there[0] = BatchJobCounts(899, 800)
     await to.submit(attempt(0))
     assert len(runner.calls) > request
 
@@ -215,7 +221,7 @@ async def test_submit_limit_defers_submissions_until_tenth_of_jobs_have_left() -
 async def test_whole_array_is_cancelled_in_one_command_before_partial_arrays() -> None:
     rows = [f"{array}_{location}|PENDING|Priority||wr{array:012}" for array in (7, 8) for location in range(12)]
     runner = ScriptedCommandRunner(
-        lambda command, _: CommandResult(0, HEADER + "\n".join(rows) if command == "squeue" else "")
+        lambda command, _: HostCommandResult(0, HEADER + "\n".join(rows) if command == "squeue" else "")
     )
 
     async def received(_: float) -> None:
@@ -246,13 +252,17 @@ async def test_burst_of_cancels_causes_few_polls_and_one_final_poll() -> None:
 async def test_jobs_with_our_name_but_foreign_id_are_ignored() -> None:
     name = "wr000000000001"
     rows = f"9_0|PENDING|PartitionTimeLimit||{name} \n7_0|PENDING|Priority||{name} "
-    runner = ScriptedCommandRunner(lambda command, _: CommandResult(0, "" if command == "scancel" else HEADER + rows))
+    runner = ScriptedCommandRunner(
+        lambda command, _: HostCommandResult(0, "" if command == "scancel" else HEADER + rows)
+    )
     queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, lambda _: queue.cancel_batch(name))
     queue.add_id(name, "7")
     queue.refresh_if_due()
     await asyncio.sleep(1)
     assert [argv for _, argv in runner.calls[1:]] == [("scancel", "7")]
-    assert [row.id for row in (*queue.get_member_statuses(BatchMember(name, 0)), *await queue.get_history([name]))] == [
+    assert [
+        row.id for row in (*queue.get_member_statuses(JobArrayMember(name, 0)), *await queue.get_history([name]))
+    ] == [
         "7_0",
         "7_0",
     ]
@@ -261,13 +271,13 @@ async def test_jobs_with_our_name_but_foreign_id_are_ignored() -> None:
 def test_batch_counts_as_removed_only_while_the_parent_directory_is_readable(tmp_path: Path) -> None:
     here = tmp_path / "batches"
     waiting = stored, gone = "wr000000000001", "wr000000000002"
-    assert not BatchStore(here).find_removed(waiting)
+    assert not JobArrayFileStore(here).find_removed(waiting)
     (here / stored).mkdir(parents=True)
-    assert BatchStore(here).find_removed(waiting) == {gone}
+    assert JobArrayFileStore(here).find_removed(waiting) == {gone}
 
 
 def test_busy_file_does_not_block_batch_removal_and_is_deleted_later(tmp_path: Path) -> None:
-    directories, first, second = BatchStore(tmp_path), "wr000000000001", "wr000000000002"
+    directories, first, second = JobArrayFileStore(tmp_path), "wr000000000001", "wr000000000002"
     for name in (first, second):
         (tmp_path / name).mkdir()
         (tmp_path / name / "log").touch()
@@ -284,14 +294,14 @@ def test_busy_file_does_not_block_batch_removal_and_is_deleted_later(tmp_path: P
 def test_batch_with_corrupt_metadata_is_skipped(tmp_path: Path, text: str) -> None:
     (tmp_path / "wr000000000001").mkdir()
     (tmp_path / "wr000000000001" / "batch.json").write_text(text)
-    assert not list(BatchStore(tmp_path).iter_batches())
-    assert BatchStore(tmp_path).find_started_id("wr000000000001") is None
+    assert not list(JobArrayFileStore(tmp_path).iter_batches())
+    assert JobArrayFileStore(tmp_path).find_started_id("wr000000000001") is None
 
 
 def test_batch_is_removed_even_if_disk_is_too_full_to_rename(tmp_path: Path) -> None:
     (tmp_path / "wr000000000001").mkdir()
     with patch("os.rename", side_effect=OSError(errno.ENOSPC, "full")):
-        BatchStore(tmp_path).remove("wr000000000001")
+        JobArrayFileStore(tmp_path).remove("wr000000000001")
     assert not list(tmp_path.iterdir())
 
 
@@ -348,6 +358,6 @@ def test_excluded_nodes_are_limited_and_expire() -> None:
 def test_submission_is_unconfirmed_if_connection_breaks(description: str) -> None:
     query = SlurmBatchSystem().build_submit_command(JobArray("wr", Path("/batch"), 1, "true"))
     assert isinstance(
-        query.parse(CommandResult(1, stderr=f"sbatch: error: Batch job submission failed: {description}")),
-        SubmitUnconfirmed,
+        query.parse(HostCommandResult(1, stderr=f"sbatch: error: Batch job submission failed: {description}")),
+        BatchSubmitUnconfirmed,
     )

@@ -13,7 +13,7 @@ import pytest
 from tests.support.waiting import wait_until
 from warrener.core.errors import UnavailableError
 from warrener_plugins.hpc.remote.bootstrap import BOOTSTRAP_SCRIPT, build_helper_archive
-from warrener_plugins.hpc.remote.channel import RpcChannel
+from warrener_plugins.hpc.remote.rpc_channel import RpcChannel
 
 
 @pytest.mark.parametrize(

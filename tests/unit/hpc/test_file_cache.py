@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from warrener.fs.cleanup_policy import RetentionPolicy, select_removals
 from warrener.fs.job_files import JobFile
-from warrener.fs.retention import RetentionPolicy, select_removals
-from warrener.fs.site import SiteLayout
-from warrener.maintenance.site_cleanup import SiteCleaner
+from warrener.fs.site_layout import SiteLayout
+from warrener.maintenance.site_cleanup import LocalSiteCleaner
 from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote.file_cache import JobFileCache
 
@@ -110,6 +110,6 @@ def test_cleanup_keeps_files_in_use_and_uploads_in_progress(tmp_path: Path) -> N
         provide_file(cache, tmp_path / name, name.encode())
     cache.remove(tmp_path / "unused")
     cache.write(tmp_path / "held/files", "0" * 64, 0, b"arriving")
-    cleaner = SiteCleaner(SiteLayout("there", tmp_path), lambda _: {})
+    cleaner = LocalSiteCleaner(SiteLayout("there", tmp_path), lambda _: {})
     cleaner.remove(select_removals(cleaner.scan(policy), policy, 0))
     assert sorted(path.read_text() for path in tmp_path.glob("inputs/*")) == ["arriving", "held"]

@@ -6,18 +6,18 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.targets.provider import LocalProvider
-from warrener_plugins.hpc.providers import SlurmProvider, SshProvider
+from warrener.targets.provider import LocalTargetProvider
+from warrener_plugins.hpc.providers import SlurmTargetProvider, SshTargetProvider
 from warrener_services.job_submission.factory import create_provider
 
 
 @pytest.mark.parametrize(
     ("values", "expected"),
     [
-        ({}, LocalProvider),
-        ({"batch_system": "slurm"}, SlurmProvider),
-        ({"target_url": "ssh://hpc/scratch"}, SshProvider),
-        ({"target_url": "ssh://hpc/scratch", "batch_system": "slurm"}, SshProvider),
+        ({}, LocalTargetProvider),
+        ({"batch_system": "slurm"}, SlurmTargetProvider),
+        ({"target_url": "ssh://hpc/scratch"}, SshTargetProvider),
+        ({"target_url": "ssh://hpc/scratch", "batch_system": "slurm"}, SshTargetProvider),
     ],
 )
 def test_settings_select_provider(values: dict[str, str], expected: type) -> None:

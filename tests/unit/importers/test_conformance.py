@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from tests.support.plugins import register_documented_plugin, register_plugin
 from warrener.workflow.loader import load_workflow
 from warrener_plugins.importers.base import IMPORTERS
-from warrener_plugins.testing.importers import ImporterSuite
+from warrener_plugins.testing.importers import ImporterTestSuite
 from warrener_services.cli.__main__ import app
 
 EXECUTION = {"specification": {"tasks": [{"id": "a"}]}, "execution": {"tasks": [{"id": "a", "runtimeInSeconds": 2}]}}
@@ -40,7 +40,7 @@ def write_sample(directory: Path, name: str) -> Path:
     return directory / file_name
 
 
-class TestImporters(ImporterSuite):
+class TestImporters(ImporterTestSuite):
     @pytest.fixture(params=[*IMPORTERS.list_names(), "procfile"])
     def name(self, request: pytest.FixtureRequest) -> str:
         return request.param

@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.complexity import is_superlinear
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.posix import build_script_command
-from warrener.fs.confined import ConfinedDirectory
+from warrener.core.shell_and_paths import build_script_command
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.dagman.translator import DagImportResult, import_dag
 
@@ -35,7 +35,7 @@ def import_text(directory: Path, text: str, **others: str) -> DagImportResult:
     (directory / "x.dag").write_text(text)
     for name, content in others.items():
         (directory / name.replace("_", ".")).write_text(content)
-    return import_dag("x.dag", ConfinedDirectory(directory))
+    return import_dag("x.dag", ConfinedFileReader(directory))
 
 
 def task(directory: Path, text: str, name: str = "A", **others: str) -> dict[str, Any]:
@@ -376,7 +376,7 @@ def test_import_time_is_linear_in_input_size(directory: Path, line: str) -> None
             "JOB A a.sub\nJOB Z a.sub\n" + "".join(line.replace("{n}", str(n)) for n in range(size))
         )
         with contextlib.suppress(InvalidWorkflowError):
-            import_dag("x.dag", ConfinedDirectory(directory))
+            import_dag("x.dag", ConfinedFileReader(directory))
 
     assert not is_superlinear(read, 500, 2_000, min_measurable_s=0.005)
 

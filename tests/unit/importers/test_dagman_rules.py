@@ -7,9 +7,9 @@ from pathlib import Path
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener_plugins.importers.base import build_task_names
-from warrener_plugins.importers.dagman.graph import format_rescue_file
+from warrener_plugins.importers.dagman.flattening import format_rescue_file
 from warrener_plugins.importers.dagman.translator import import_dag, map_priorities
 
 
@@ -38,7 +38,7 @@ def test_generated_rescue_file_can_be_imported(tmp_path: Path) -> None:
     (tmp_path / "x.dag").write_text("JOB A a.sub\nSPLICE S s.dag\nRETRY A 5\n")
     (tmp_path / "s.dag").write_text("JOB B a.sub\n")
     (tmp_path / "x.dag.rescue001").write_text(format_rescue_file("x.dag", {"A": 3, "S+B": 0}, {"S+B"}, ["A"]))
-    dag = import_dag("x.dag", ConfinedDirectory(tmp_path), rescue="x.dag.rescue001")
+    dag = import_dag("x.dag", ConfinedFileReader(tmp_path), rescue="x.dag.rescue001")
     assert dag.counts == {"nodes": 2, "done": 1, "edges": 0, "retries": 3}
     assert dag.definition["tasks"]["A"]["retry"] == 3
     assert dag.definition["tasks"]["S-B"]["job"] == {"argv": ["true"]}

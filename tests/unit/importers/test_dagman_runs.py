@@ -10,7 +10,7 @@ import pytest
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker, submit_run
 from warrener.core.errors import FailureCause
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener_plugins.importers.dagman.translator import import_dag
@@ -35,7 +35,7 @@ def steps(harness: SchedulerHarness, directory: Path, dag: str, failing: str) ->
     (directory / "step").chmod(0o700)
     worker = make_job_worker("job-a", slots=10)
     harness.add_workers(worker)
-    run, done = submit_run(harness, **import_dag("x.dag", ConfinedDirectory(directory)).definition), 0
+    run, done = submit_run(harness, **import_dag("x.dag", ConfinedFileReader(directory)).definition), 0
     for _ in range(60):
         for dispatch in harness.dispatches[done:]:
             done += 1

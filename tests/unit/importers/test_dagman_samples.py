@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener_plugins.importers.base import ImportStatus
+from warrener_plugins.importers.base import LineImportStatus
 from warrener_plugins.importers.dagman.translator import DagImportResult, import_dag
 
 DAGS = Path(__file__).parent / "dags"
@@ -17,7 +17,7 @@ DAGS = Path(__file__).parent / "dags"
 
 def imported(name: str, rescue: str | None = None) -> DagImportResult:
     file = DAGS / name
-    return import_dag(file.name, ConfinedDirectory(file.parent), rescue=rescue)
+    return import_dag(file.name, ConfinedFileReader(file.parent), rescue=rescue)
 
 
 def tasks(name: str) -> dict[str, Any]:
@@ -115,7 +115,7 @@ def test_unless_exit_becomes_non_retried_cause() -> None:
 
 def test_missing_submit_description_is_reported_and_task_fails() -> None:
     dag = imported("htcondor/job_dagman_abort-B.dag")
-    lost = [remark for remark in dag.report if remark.status is ImportStatus.UNSUPPORTED]
+    lost = [remark for remark in dag.report if remark.status is LineImportStatus.UNSUPPORTED]
     assert [remark.line.number for remark in lost] == [7, 10, 13, 19]
     assert "there is no file 'job_dagman_abort-B-node-succeed.cmd'" in str(lost[0])
     assert dag.definition["tasks"]["A"]["job"]["shell"].endswith("exit 1\n")

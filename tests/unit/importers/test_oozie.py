@@ -16,7 +16,7 @@ from tests.support.scheduler_harness import SchedulerHarness
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import ImportResult
 from warrener_plugins.importers.oozie.workflow import import_oozie
@@ -44,7 +44,7 @@ def import_nodes(directory: Path, *nodes: str, start: str = "a", properties: str
     (directory / "workflow.xml").write_text(f"{text}{''.join(nodes)}{END}</workflow-app>")
     if properties:
         (directory / "job.properties").write_text(properties)
-    return import_oozie("workflow.xml", ConfinedDirectory(directory))
+    return import_oozie("workflow.xml", ConfinedFileReader(directory))
 
 
 def problems(directory: Path, *nodes: str, start: str = "a") -> list[str]:
@@ -312,7 +312,7 @@ def test_cycle_of_sub_workflows_is_rejected(directory: Path) -> None:
 def test_xml_entities_and_oversized_documents_are_rejected(directory: Path, text: str, description: str) -> None:
     (directory / "x.xml").write_text(text)
     with pytest.raises(InvalidWorkflowError, match=description.replace("(", "\\(")):
-        import_oozie("x.xml", ConfinedDirectory(directory))
+        import_oozie("x.xml", ConfinedFileReader(directory))
 
 
 def test_app_path_cannot_leave_directory(directory: Path) -> None:

@@ -5,10 +5,14 @@ from __future__ import annotations
 import pytest
 
 from warrener.workflow.templates.compiler import evaluate_condition
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
-from warrener_plugins.importers.oozie.expressions import NameResolver, UntranslatableError, translate_condition
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener_plugins.importers.oozie.expressions import (
+    ExpressionNameResolver,
+    UntranslatableError,
+    translate_condition,
+)
 
-NAMES = NameResolver(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
+NAMES = ExpressionNameResolver(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
 KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks": {"a": {"output": {"k": " v "}}}}
 
 
@@ -23,7 +27,10 @@ KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks":
     ],
 )  # fmt: skip
 def test_condition_evaluates_as_in_oozie(written: str, holds: bool) -> None:
-    assert evaluate_condition(translate_condition(written, NAMES), KNOWN, RenderBudget(EvaluationBudget())) is holds
+    assert (
+        evaluate_condition(translate_condition(written, NAMES), KNOWN, TemplateOutputBudget(TemplateCostBudget()))
+        is holds
+    )
 
 
 @pytest.mark.parametrize(

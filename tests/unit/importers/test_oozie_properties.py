@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
 from warrener_plugins.importers.base import ImportResult
 from warrener_plugins.importers.oozie.coordinator import import_application
 
@@ -43,7 +43,7 @@ def imported(directory: Path, files: dict[str, str], file: str = "main/workflow.
     for name, text in (leaves | files).items():
         (directory / name).parent.mkdir(exist_ok=True)
         (directory / name).write_text(text)
-    found = import_application(file, ConfinedDirectory(directory), given=given)
+    found = import_application(file, ConfinedFileReader(directory), given=given)
     WorkflowDefinition.parse(found.definition)
     return found
 
@@ -144,7 +144,7 @@ def test_property_can_refer_to_coordinator_configuration(tmp_path: Path, given: 
     found = imported(tmp_path, files, "c.xml", **given)
     template = found.definition["tasks"]["action"]["params"]["word"]
     known = {"run": {"logical_time": "2027-05-01T00:00Z"}}
-    assert compile_expression(template[2:-2]).render(known, RenderBudget(EvaluationBudget())) == "2027.txt"
+    assert compile_expression(template[2:-2]).render(known, TemplateOutputBudget(TemplateCostBudget())) == "2027.txt"
     assert [item.status for item in found.report if item.text.startswith("year=")] == ["supported"]
 
 

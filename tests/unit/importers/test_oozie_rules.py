@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.support.oozie_reference import OozieTokenWalk, has_succeeded, list_attempted_tasks, run_imported
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import SchedulerHarness
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener_plugins.importers.oozie.workflow import import_oozie
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ def test_random_workflow_ends_as_in_oozie(
     xml, failing = case
     file = Path(tmp_path_factory.mktemp("app")) / "workflow.xml"
     file.write_text(xml)
-    definition = import_oozie(file.name, ConfinedDirectory(file.parent)).definition
+    definition = import_oozie(file.name, ConfinedFileReader(file.parent)).definition
     walk, harness = OozieTokenWalk(xml, failing), SchedulerHarness()
     run = run_imported(harness, definition, failing)
     assert has_succeeded(harness, run) is not walk.killed

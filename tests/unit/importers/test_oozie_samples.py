@@ -12,9 +12,9 @@ import pytest
 from tests.support.oozie_reference import OozieTokenWalk, has_succeeded, list_attempted_tasks, run_imported
 from tests.support.scheduler_harness import SchedulerHarness
 from warrener.core.errors import InvalidWorkflowError
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener_plugins.importers.base import ImportResult, ImportStatus
+from warrener_plugins.importers.base import ImportResult, LineImportStatus
 from warrener_plugins.importers.oozie.workflow import import_oozie
 
 FILES = Path(__file__).parent / "oozie"
@@ -26,7 +26,7 @@ MAX_RUNS = 12
 
 def imported(name: str) -> ImportResult:
     file = FILES / name
-    return import_oozie(file.name, ConfinedDirectory(file.parent))
+    return import_oozie(file.name, ConfinedFileReader(file.parent))
 
 
 def tasks(name: str) -> dict[str, Any]:
@@ -86,7 +86,9 @@ def test_all_errors_in_file_are_reported_with_line_numbers() -> None:
 def test_decision_that_queries_hadoop_is_reported_and_fails_at_run_time() -> None:
     found = imported("apache/demo/workflow.xml")
     lost = {
-        remark.line.number: remark.reasons[0] for remark in found.report if remark.status is ImportStatus.UNSUPPORTED
+        remark.line.number: remark.reasons[0]
+        for remark in found.report
+        if remark.status is LineImportStatus.UNSUPPORTED
     }
     assert lost == {
         95: "a map-reduce job that is defined only by properties cannot be imported; write the command that starts it",

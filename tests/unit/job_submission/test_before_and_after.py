@@ -6,8 +6,8 @@ import pytest
 
 from warrener.core.errors import FailureCause
 from warrener.targets.base import JobFinished, JobStepResult
-from warrener.workflow.spec.kinds import JobSpec
-from warrener_services.job_submission.outcome import DecidingStep, select_deciding_step
+from warrener.workflow.spec.task_kinds import JobSpec
+from warrener_services.job_submission.outcome import DecidingJobStep, select_deciding_step
 
 LATE = "`after` ran longer than its timeout of 300 s and was stopped"
 
@@ -63,4 +63,4 @@ def test_one_step_determines_result_and_summary_lists_all_exits(parts, how, resu
     "ended", [JobFinished(3, 1.0), JobFinished(-15, 1.0, "cancelled", parts=[JobStepResult("main", -15)])]
 )
 def test_single_command_or_stopped_job_keeps_its_own_status(ended):
-    assert select_deciding_step(ended, JobSpec(argv=("a",))) == DecidingStep(ended)
+    assert select_deciding_step(ended, JobSpec(argv=("a",))) == DecidingJobStep(ended)

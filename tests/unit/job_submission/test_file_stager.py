@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import TaskFailedError
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.fs.job_files import JobFile
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener_services.job_submission.file_stager import JobFileStager
 

@@ -8,14 +8,14 @@ import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.host import get_base_env
+from warrener.targets.host_checks import get_base_env
 from warrener.worker.attempt_runner import discard_log
-from warrener.worker.executor import Assignment
-from warrener.workflow.spec.kinds import JobSpec
-from warrener_services.job_submission.launch import build_job
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflow.spec.task_kinds import JobSpec
+from warrener_services.job_submission.job_builder import build_job
 
 BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}
 BUILT = {"path": "/site/envs/abc", "python": "/site/envs/abc/bin/python", "site_packages": "/x", "digest": "abc"}
@@ -36,7 +36,7 @@ def make_dispatch(**body):
 
 
 def assignment(dispatch):
-    return Assignment(dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
+    return AssignedAttempt(dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
 
 
 def make_job(tmp_path, **body):

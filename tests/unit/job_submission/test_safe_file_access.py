@@ -32,7 +32,7 @@ ALLOWED = {
     # These open a lock file, /proc and a newly created file.
     "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
     "attempt_dir.py": {"open_secrets_file"},  # The file exists only in memory.
-    "host.py": {"_create_memory_file", "_supports_hard_links"},  # These open only files that they have created.
+    "host_checks.py": {"_create_memory_file", "_supports_hard_links"},  # These open only files that they have created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
     # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.
     "cgroups.py": {"_read_cgroup_mounts", "_find_delegated_cgroup", "find_cgroups", "_write_setting"},

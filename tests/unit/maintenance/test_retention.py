@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.fs.retention import (
+from warrener.fs.cleanup_policy import (
     RETRIABLE_RETENTION_S,
     CleanupCandidate,
     RetentionPolicy,

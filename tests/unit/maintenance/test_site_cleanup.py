@@ -14,11 +14,11 @@ import pytest
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId
 from warrener.environments.lifecycle import record_use
-from warrener.fs.retention import CleanupCandidate, RetentionPolicy, select_removals
-from warrener.fs.site import SiteLayout
+from warrener.fs.cleanup_policy import CleanupCandidate, RetentionPolicy, select_removals
+from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance import site_cleanup as module
-from warrener.maintenance.site_cleanup import SiteCleaner
-from warrener.messages.control import RunCompletion
+from warrener.maintenance.site_cleanup import LocalSiteCleaner
+from warrener.messages.control import RunCompletionStatus
 from warrener.targets.processes import get_boot_id
 from warrener.targets.runner import read_start_time
 
@@ -33,12 +33,12 @@ class FakeStore:
 
     def __init__(self) -> None:
         self.ends = {
-            RUNNING: RunCompletion(run=RUNNING),
-            SUCCEEDED: RunCompletion(run=SUCCEEDED, finished_ago_s=9 * DAY),
-            FAILED: RunCompletion(run=FAILED, finished_ago_s=9 * DAY, retriable=True),
+            RUNNING: RunCompletionStatus(run=RUNNING),
+            SUCCEEDED: RunCompletionStatus(run=SUCCEEDED, finished_ago_s=9 * DAY),
+            FAILED: RunCompletionStatus(run=FAILED, finished_ago_s=9 * DAY, retriable=True),
         }
 
-    def get_run_ends(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
+    def get_run_ends(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletionStatus]:
         return {run: self.ends[run] for run in runs if run in self.ends}
 
 
@@ -74,7 +74,7 @@ def names(directory: Path) -> set[str]:
 
 
 def test_all_files_of_finished_runs_are_removed(site: SiteLayout) -> None:
-    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    cleaner = LocalSiteCleaner(site, FakeStore().get_run_ends)
     found = {item.name: item for item in cleaner.scan(RetentionPolicy(max_bytes=0))}
     assert found[RUNNING].idle_s is None
     assert found[FAILED].retriable
@@ -98,14 +98,14 @@ def test_runs_of_all_projects_are_cleaned(site: SiteLayout) -> None:
         site.get_run_dir(run, "flora").mkdir(parents=True)
     (site.runs_dir / "elsewhere").symlink_to(site.root)
     (site.runs_dir / "closed").mkdir(mode=0)
-    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    cleaner = LocalSiteCleaner(site, FakeStore().get_run_ends)
     assert not cleaner.remove(select_removals(cleaner.scan(ALL), ALL, 0)).errors
     assert names(site.runs_dir / "flora") == {RUNNING}
     assert names(site.runs_dir) == {RUNNING, UNKNOWN, "notes", "flora", "elsewhere", "closed"}
 
 
 def test_age_of_run_counts_from_last_file_modification(site: SiteLayout) -> None:
-    found = SiteCleaner(site, FakeStore().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
+    found = LocalSiteCleaner(site, FakeStore().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
     assert {item.name for item in found} == {SUCCEEDED, FAILED, UNKNOWN}
     assert select_removals(found, RetentionPolicy(older_than_s=DAY), 0) == []
 
@@ -117,7 +117,7 @@ def test_unknown_run_is_kept_until_unmodified_for_one_week(
     def active() -> set[str]:
         return {
             removal.candidate.name
-            for removal in select_removals(SiteCleaner(site, FakeStore().get_run_ends).scan(policy), policy, 0)
+            for removal in select_removals(LocalSiteCleaner(site, FakeStore().get_run_ends).scan(policy), policy, 0)
         }
 
     advance_filesystem_time(monkeypatch, 6 * DAY)
@@ -131,7 +131,7 @@ def test_nothing_is_removed_if_store_may_belong_to_other_installation(
 ) -> None:
     environment(site, RUNNING)
     advance_filesystem_time(monkeypatch, 90 * DAY)
-    cleaner = SiteCleaner(site, lambda _: {})
+    cleaner = LocalSiteCleaner(site, lambda _: {})
     assert cleaner.scan(RetentionPolicy(max_bytes=0)) == []
     assert cleaner.has_only_unknown_runs
     cleaner.remove([])
@@ -140,7 +140,7 @@ def test_nothing_is_removed_if_store_may_belong_to_other_installation(
 
 def test_run_that_becomes_unknown_after_scan_is_kept(site: SiteLayout) -> None:
     store = FakeStore()
-    cleaner = SiteCleaner(site, store.get_run_ends)
+    cleaner = LocalSiteCleaner(site, store.get_run_ends)
     active = select_removals(cleaner.scan(ALL), ALL, 0)
     store.ends.clear()
     assert cleaner.remove(active).removed == []
@@ -148,9 +148,9 @@ def test_run_that_becomes_unknown_after_scan_is_kept(site: SiteLayout) -> None:
 
 def test_run_retried_after_scan_keeps_its_files(site: SiteLayout) -> None:
     store = FakeStore()
-    cleaner = SiteCleaner(site, store.get_run_ends)
+    cleaner = LocalSiteCleaner(site, store.get_run_ends)
     active = select_removals(cleaner.scan(ALL), ALL, 0)
-    store.ends[FAILED] = RunCompletion(run=FAILED)
+    store.ends[FAILED] = RunCompletionStatus(run=FAILED)
     cleaner.remove(active)
     assert names(site.runs_dir) == {RUNNING, FAILED, UNKNOWN, "notes"}
 
@@ -159,7 +159,7 @@ def test_run_with_job_running_on_this_host_keeps_its_files(site: SiteLayout) -> 
     directory = site.attempts_dir / f"{SUCCEEDED}-0-1"
     with subprocess.Popen(["sleep", "60"], cwd=directory) as runner:
         (directory / "runner").write_text(f"{runner.pid} {read_start_time(runner.pid)} {get_boot_id()}\n")
-        cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+        cleaner = LocalSiteCleaner(site, FakeStore().get_run_ends)
         cleaner.remove(select_removals(cleaner.scan(ALL), ALL, 0))
         runner.kill()
     assert names(site.runs_dir) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
@@ -171,28 +171,28 @@ def test_run_with_job_running_on_other_host_keeps_its_files(site: SiteLayout) ->
     for runner in (alive, silent):
         runner.write_text("1 1 another-boot\n")
     os.utime(silent, (silent.stat().st_mtime - DAY,) * 2)
-    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    cleaner = LocalSiteCleaner(site, FakeStore().get_run_ends)
     cleaner.remove(select_removals(cleaner.scan(ALL), ALL, 0))
     assert names(site.runs_dir) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
 
 
 def test_nothing_is_removed_if_run_status_is_unavailable(site: SiteLayout) -> None:
-    cleaner = SiteCleaner(site, FakeStore().get_run_ends)
+    cleaner = LocalSiteCleaner(site, FakeStore().get_run_ends)
     active = select_removals(cleaner.scan(ALL), ALL, 0)
 
-    def silent(runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
+    def silent(runs: Collection[RunId]) -> Mapping[RunId, RunCompletionStatus]:
         raise UnavailableError("nobody answers")
 
     with pytest.raises(UnavailableError):
-        SiteCleaner(site, silent).scan(ALL)
+        LocalSiteCleaner(site, silent).scan(ALL)
     cleaner._get_statuses = silent
     with pytest.raises(UnavailableError):
         cleaner.remove(active)
     assert len(names(site.runs_dir)) == 5
 
 
-def scan_environments(site: SiteLayout, store: FakeStore) -> tuple[SiteCleaner, CleanupCandidate]:
-    cleaner = SiteCleaner(site, store.get_run_ends)
+def scan_environments(site: SiteLayout, store: FakeStore) -> tuple[LocalSiteCleaner, CleanupCandidate]:
+    cleaner = LocalSiteCleaner(site, store.get_run_ends)
     return cleaner, next(item for item in cleaner.scan(RetentionPolicy(max_bytes=0)) if item.kind == "environment")
 
 
@@ -200,7 +200,7 @@ def test_environment_is_kept_while_active_run_uses_it(site: SiteLayout) -> None:
     directory = environment(site, SUCCEEDED, RUNNING)
     store = FakeStore()
     assert scan_environments(site, store)[1].idle_s is None
-    store.ends[RUNNING] = RunCompletion(run=RUNNING, finished_ago_s=2 * DAY)
+    store.ends[RUNNING] = RunCompletionStatus(run=RUNNING, finished_ago_s=2 * DAY)
     cleaner, found = scan_environments(site, store)
     assert found.idle_s == 2 * DAY
     cleaner.remove(select_removals([found], ALL, 0))
@@ -231,7 +231,7 @@ def test_redundant_usage_markers_are_removed(site: SiteLayout) -> None:
     last = RunId("t" * 16)
     directory = environment(site, SUCCEEDED, last, UNKNOWN, FAILED, RUNNING)
     store = FakeStore()
-    store.ends[last] = RunCompletion(run=last, finished_ago_s=DAY)
+    store.ends[last] = RunCompletionStatus(run=last, finished_ago_s=DAY)
     cleaner, _ = scan_environments(site, store)
     cleaner.remove([])
     assert names(directory.with_name(f".{OLD}.uses")) == {last, UNKNOWN, FAILED, RUNNING}
@@ -243,7 +243,7 @@ def test_cached_inputs_expire_by_last_use(site: SiteLayout, monkeypatch: pytest.
         (site.input_cache_dir / name).write_text("x")
     advance_filesystem_time(monkeypatch, 2 * DAY)
     for days, left in ((3, 3), (1, 1)):
-        cleaner, policy = SiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=days * DAY)
+        cleaner, policy = LocalSiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=days * DAY)
         cleaner.remove(
             [
                 removal
@@ -262,7 +262,7 @@ def test_wrong_host_clock_does_not_age_directories(site: SiteLayout) -> None:
     (site.input_cache_dir / ("b" * 64)).touch()
     site.removed_runs_dir.mkdir()
     (site.removed_runs_dir / FAILED).touch()
-    cleaner, week = SiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=7 * DAY)
+    cleaner, week = LocalSiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=7 * DAY)
     assert cleaner.remove(select_removals(cleaner.scan(week), week, 0)).removed == []
     assert names(site.removed_runs_dir) == {FAILED}
 
@@ -274,4 +274,4 @@ def test_wrong_host_clock_does_not_age_directories_at_read_only_site(
     # The error is mocked because root can touch any file.
     monkeypatch.setattr(os, "utime", Mock(side_effect=PermissionError))
     week = RetentionPolicy(older_than_s=7 * DAY)
-    assert not select_removals(SiteCleaner(site, FakeStore().get_run_ends).scan(week), week, 0)
+    assert not select_removals(LocalSiteCleaner(site, FakeStore().get_run_ends).scan(week), week, 0)

@@ -12,13 +12,15 @@ from hypothesis import strategies as st
 
 from tests.support.membership import MAX_TAGS_BYTES
 from warrener.core.ids import new_instance_id
-from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.membership import tags
-from warrener.membership.tags import WorkerTag
+from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.heartbeats import HostAttributes
 
 INSTANCE_ID = new_instance_id(datetime(2026, 11, 21, tzinfo=UTC), Random(1))
-TAG = WorkerTag(TaskKind.JOB, "up", INSTANCE_ID, 3, 4, site="local", load=0.5, digest=HostAttributes(cores=2).digest)
+TAG = WorkerGossipTag(
+    TaskKind.JOB, "up", INSTANCE_ID, 3, 4, site="local", load=0.5, digest=HostAttributes(cores=2).digest
+)
 
 
 def test_worker_tag_round_trips() -> None:
@@ -26,7 +28,7 @@ def test_worker_tag_round_trips() -> None:
 
 
 def test_short_tag_omits_optional_fields() -> None:
-    assert tags.parse_worker_tag(tags.format_worker_tag(TAG, short=True)) == WorkerTag(
+    assert tags.parse_worker_tag(tags.format_worker_tag(TAG, short=True)) == WorkerGossipTag(
         TaskKind.JOB, "up", INSTANCE_ID, 3, 4
     )
 
@@ -34,7 +36,7 @@ def test_short_tag_omits_optional_fields() -> None:
 @pytest.mark.parametrize("kind", sorted({*TaskKind} - WORKERLESS_KINDS))
 @pytest.mark.parametrize("state", ["up", "draining", "leaving"])
 def test_every_kind_and_state_has_distinct_encoding(kind: TaskKind, state: str) -> None:
-    read = tags.parse_worker_tag(tags.format_worker_tag(WorkerTag(kind, state, INSTANCE_ID, 0, 1)))
+    read = tags.parse_worker_tag(tags.format_worker_tag(WorkerGossipTag(kind, state, INSTANCE_ID, 0, 1)))
     assert read is not None
     assert (read.kind, read.state) == (kind, state)
 

@@ -12,8 +12,8 @@ from warrener.config import secret_files as setting_files
 from warrener.core.errors import ForgedMessageError, InvalidSettingsError
 from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
 from warrener.messages.signing import (
-    ClaimKey,
-    SubmitKey,
+    ClaimTokenKey,
+    SubmissionSigningKey,
     create_keys,
     is_same_token,
     read_keys,
@@ -98,7 +98,7 @@ def test_submission_signature_is_verified_with_submit_key(directory: Path) -> No
         with pytest.raises(ForgedMessageError, match=r"submit\.key"):
             key.verify(body, wrong)
     with pytest.raises(ForgedMessageError):
-        SubmitKey(b"another").verify(b"body", signature)
+        SubmissionSigningKey(b"another").verify(b"body", signature)
 
 
 def test_dispatch_signature_is_verified_with_public_key(directory: Path, tmp_path: Path) -> None:
@@ -122,10 +122,10 @@ def test_public_key_file_matches_signer(directory: Path) -> None:
 
 
 def test_claim_token_depends_on_attempt_worker_and_instance() -> None:
-    key = ClaimKey(b"secret")
+    key = ClaimTokenKey(b"secret")
     token = key.token(REF, WORKER, INSTANCE_ID)
     assert len(token) == 32
-    assert is_same_token(token, ClaimKey(b"secret").token(REF, WORKER, INSTANCE_ID))
+    assert is_same_token(token, ClaimTokenKey(b"secret").token(REF, WORKER, INSTANCE_ID))
     others = {
         key.token(REF._replace(attempt=3), WORKER, INSTANCE_ID),
         key.token(REF._replace(n=2), WORKER, INSTANCE_ID),
@@ -134,7 +134,7 @@ def test_claim_token_depends_on_attempt_worker_and_instance() -> None:
         key.token(REF, WORKER, InstanceId("b2")),
         key.direct_token(REF, "app"),
         key.direct_token(REF, "other"),
-        ClaimKey(b"another").token(REF, WORKER, INSTANCE_ID),
+        ClaimTokenKey(b"another").token(REF, WORKER, INSTANCE_ID),
     }
     assert len(others) == 8
     assert token not in others

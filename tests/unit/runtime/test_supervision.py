@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from warrener.runtime.supervision import run_with_restarts
+from warrener.runtime.component_restarts import run_with_restarts
 
 
 async def test_component_that_raises_during_cancellation_is_not_restarted() -> None:

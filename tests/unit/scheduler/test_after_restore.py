@@ -7,12 +7,12 @@ from dataclasses import replace
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.ids import get_creation_key
 from warrener.core.task_states import TaskState
-from warrener.db.base import RestorePoint
+from warrener.db.base import BackupRestoreRecord
 
 
 def simulate_restore(harness: SchedulerHarness, number: int) -> None:
     """Restart the scheduler as if the current database had been restored from a backup."""
-    restored = RestorePoint(number, max(harness.list_runs(), key=get_creation_key), harness.now)
+    restored = BackupRestoreRecord(number, max(harness.list_runs(), key=get_creation_key), harness.now)
     harness.config = replace(harness.config, keys=harness.config.keys.for_restores([number]), restored=restored)
     harness.crash()
     harness.add_workers(*harness.workers.values())

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.scheduler_harness import LEASE, START, FakeWorker, SchedulerHarness, call, job, memory_store
 from warrener.core.clock import DatabaseSyncedClock
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager

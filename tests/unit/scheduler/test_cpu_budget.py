@@ -22,16 +22,16 @@ from warrener.core.cpu_limit import CpuLimit
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
-from warrener.messages.control import WakeupMessage
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import FILTERS, EvaluationBudget, RenderBudget, TemplateError
-from warrener_services.gateway import admission
-from warrener_services.scheduler.handlers import events, polling
-from warrener_services.scheduler.schedules import polling as schedules
+from warrener.workflow.templates.filters import FILTERS, TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener_services.gateway import submission_admission
+from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
+from warrener_services.scheduler.schedules import database_polling as schedules
 
 SLOW = "{{ 'x' | upper }}"
 SWITCH = {"switch": {"on": "1", "cases": {"1": "a"}}}
@@ -66,7 +66,9 @@ class Harness(EventsHarness):
         granted, self.worker.grants = self.worker.grants, []
         reports: list[Any] = [self.worker.report(item) for item in (*granted, *dispatches) if item.token]
         reports += [self.worker.claim(dispatch) for dispatch in dispatches if not dispatch.token]
-        self.deliver(self.worker.heartbeat(), WakeupMessage(shards=[*self.epochs], event_processor=True), *reports)
+        self.deliver(
+            self.worker.heartbeat(), SchedulerWakeupMessage(shards=[*self.epochs], event_processor=True), *reports
+        )
         run_sync(self.event_processor.step())
 
     def cpu_until_end(self, run: RunId) -> float:
@@ -83,7 +85,7 @@ class Harness(EventsHarness):
 def harness(monkeypatch: pytest.MonkeyPatch) -> Harness:
     found = Harness()
     monkeypatch.setitem(FILTERS, "upper", replace(FILTERS["upper"], compute=found.upper))
-    monkeypatch.setattr(polling, "_PAGE_SIZE", 20)  # Use small pages, so that a short backlog fills one.
+    monkeypatch.setattr(database_polling, "_PAGE_SIZE", 20)  # Use small pages, so that a short backlog fills one.
     return found
 
 
@@ -183,13 +185,15 @@ def test_too_expensive_step_fails_its_task_and_pauses_its_owner(harness: Harness
 def test_traversal_of_one_large_value_is_interrupted(expression: str) -> None:
     readings = count()
     with CpuLimit(lambda: next(readings) / 2), pytest.raises(TemplateError, match="CPU time limit"):
-        compile_expression(expression).render({"params": {"l": [1] * 100_000}}, RenderBudget(EvaluationBudget()))
+        compile_expression(expression).render(
+            {"params": {"l": [1] * 100_000}}, TemplateOutputBudget(TemplateCostBudget())
+        )
 
 
 def test_run_that_is_expensive_to_plan_is_planned_outside_tick(harness: Harness) -> None:
     run = insert_run(harness, {f"t{n}": call(args={"x": "{{ run.id | upper }}"}) for n in MANY})
     harness.cost_s = 0.01
-    assert harness.deliver(WakeupMessage(shards=[*harness.epochs])).large_runs == [run]
+    assert harness.deliver(SchedulerWakeupMessage(shards=[*harness.epochs])).large_runs == [run]
     harness.cpu_until_end(run)
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
@@ -260,7 +264,7 @@ def test_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness: Har
 def test_backlog_of_finished_waits_does_not_delay_another_owner(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(events, "_WAKEUP_BATCH_SIZE", 10)
+    monkeypatch.setattr(event_processor_bridge, "_WAKEUP_BATCH_SIZE", 10)
     harness.start_run(
         {f"t{n}": call(args={"x": SLOW + "{{ awaited[0] }}"}, awaits=[{"event": "e"}]) for n in range(60)}
     )
@@ -279,7 +283,7 @@ def test_backlog_of_commands_does_not_delay_cancel_by_another_owner(harness: Har
     changes = [NewRunCommand(run, "change", harness.now, detail='{"priority":7}') for run in runs]
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[*changes, NewRunCommand(run, "cancel", harness.now)]))
+            ChangeSet(commands=RunCommandChanges(new=[*changes, NewRunCommand(run, "cancel", harness.now)]))
         )
     )
     harness.cost_s = 0.1
@@ -363,11 +367,11 @@ def test_gateway_moves_expensive_validation_off_its_event_loop(
         return function(*arguments)
 
     monkeypatch.setattr(asyncio, "to_thread", to_thread)
-    monkeypatch.setattr(admission, "_validate_in_subprocess", subprocess_validator)
+    monkeypatch.setattr(submission_admission, "_validate_in_subprocess", subprocess_validator)
     workflow = {"workflow": "w", "tasks": {"a": call(args={"x": "{{ run.id | upper }}"})}}
     harness.cost_s = 0.01
     asyncio.run(
-        admission.validate_submission(
+        submission_admission.validate_submission(
             harness.gateway, "default", json.dumps({"workflow": workflow, "runs": [{}] * templates}).encode()
         )
     )

@@ -15,10 +15,10 @@ from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, force_chunking
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, RunId
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.core.task_kinds import TaskKind
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
@@ -107,7 +107,7 @@ class RandomRun:
     def send_command(self, run: RunId, what: CommandAction, **detail: Any) -> None:
         self.history.append(f"{what} {detail}")
         command = NewRunCommand(run, what, self._harness.now, None, json.dumps(detail))
-        self._harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        self._harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
         for _ in range(self._rng.choice([0, 2, 12])):
             self.pass_time()
 

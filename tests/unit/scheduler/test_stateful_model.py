@@ -15,16 +15,16 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
-from warrener.messages.base import AttemptModel, MessageBody
-from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.messages.base import AttemptMessagePart, MessageBody
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission
@@ -65,7 +65,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             FakeWorker("job-b", TaskKind.JOB, slots=4, site="other"),
             FakeWorker("job-a", TaskKind.JOB, slots=3, instance_id="b2"),
         ]
-        self.delivered: list[Delivery] = []
+        self.delivered: list[BrokerDelivery] = []
         self.keys = 0
         self.ended: dict[TaskRef, tuple[TaskState, int, str | None]] = {}
         self.reopened: set[RunId] = set()
@@ -136,7 +136,7 @@ class SchedulerMachine(RuleBasedStateMachine):
     @rule(worker_index=PICK, status=st.sampled_from(["failed", "alive", "left"]), full=st.booleans())
     def send_membership_update(self, worker_index: int, status: Any, full: bool) -> None:
         name = self.workers[worker_index % len(self.workers)].name
-        self.send(MembershipUpdate(members=[MemberInfo(name=name, status=status)], is_snapshot=full))
+        self.send(MembershipUpdate(members=[GossipMemberInfo(name=name, status=status)], is_snapshot=full))
 
     @rule(seconds=st.sampled_from([0.5, 5, 20, 40, 70, 700]))
     def advance_time(self, seconds: float) -> None:
@@ -151,7 +151,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             self.harness.transact(
                 lambda tx: tx.write(
                     ChangeSet(
-                        commands=CommandChanges(
+                        commands=RunCommandChanges(
                             new=[NewRunCommand(self._pick(runs, which), "cancel", self.harness.now)]
                         )
                     )
@@ -166,7 +166,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             self.reopened.add(run)
             self.harness.transact(
                 lambda tx: tx.write(
-                    ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", self.harness.now)]))
+                    ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", self.harness.now)]))
                 )
             )
 
@@ -246,7 +246,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             for row in [row for run in harness.list_runs() for row in self._tasks(run)]:
                 if row.attempt == 0:
                     continue
-                part = AttemptModel(run=row.run, n=row.n, attempt=row.attempt)
+                part = AttemptMessagePart(run=row.run, n=row.n, attempt=row.attempt)
                 if row.instance_id is not None:  # The worker that holds the attempt reports success.
                     token = harness.config.keys.claims.token(row.attempt_ref, row.worker, row.instance_id)
                     grant = ClaimGrant(**dict(part), token=token, seq=0)

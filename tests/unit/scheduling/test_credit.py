@@ -8,12 +8,12 @@ from datetime import timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.credit import (
+from warrener.scheduling.dispatch_credit import (
     FREE_SOON_WINDOW,
     LONG_TASK_DURATION,
     MAX_BATCH_SIZE,
     PREFETCH_WINDOW,
-    ReserveAllocation,
+    UnreservedSlotShare,
     choose_next_scheduler,
     compute_batch_size,
     compute_credit,
@@ -135,7 +135,7 @@ def test_few_calls_of_unknown_duration_are_not_batched() -> None:
 def test_each_free_slot_outside_strict_reserve_is_allocated_once(
     slots: int, allocation_values: list[tuple[int, int]]
 ) -> None:
-    allocations = {str(n): ReserveAllocation(*item) for n, item in enumerate(allocation_values)}
+    allocations = {str(n): UnreservedSlotShare(*item) for n, item in enumerate(allocation_values)}
     more = sum(
         max(0, maximum - allocations[name].taken) for name, maximum in divide_strict_slots(slots, allocations).items()
     )
@@ -144,6 +144,6 @@ def test_each_free_slot_outside_strict_reserve_is_allocated_once(
 
 
 def test_schedulers_take_turns_only_while_task_is_larger_than_its_share() -> None:
-    others = {"busy": ReserveAllocation(2, 2), "light": ReserveAllocation(2, 0, 1.0, 1)}
-    assert choose_next_scheduler({**others, "heavy": ReserveAllocation(2, 0, 5.0, 2)}) is None
-    assert choose_next_scheduler({**others, "heavy": ReserveAllocation(2, 0, 5.0, 3)}) == "light"
+    others = {"busy": UnreservedSlotShare(2, 2), "light": UnreservedSlotShare(2, 0, 1.0, 1)}
+    assert choose_next_scheduler({**others, "heavy": UnreservedSlotShare(2, 0, 5.0, 2)}) is None
+    assert choose_next_scheduler({**others, "heavy": UnreservedSlotShare(2, 0, 5.0, 3)}) == "light"

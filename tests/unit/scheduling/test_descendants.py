@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from warrener.scheduling.graph import find_downstream
+from warrener.scheduling.critical_paths import find_downstream
 
 
 def test_each_task_is_visited_once_even_in_cycle() -> None:

@@ -15,7 +15,7 @@ from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.scheduling.joins import (
     EDGE_VERDICTS,
     JOIN_RULES,
-    EdgeVerdict,
+    DependencyVerdict,
     JoinDecision,
     JoinMode,
     evaluate_edge,
@@ -30,9 +30,9 @@ EDGES_READ = [
 """For every condition and final state, the actual edge verdict and that of the reference implementation."""
 
 
-def iter_decisions(mode: JoinMode, verdicts: Sequence[EdgeVerdict]) -> Iterator[JoinDecision | None]:
+def iter_decisions(mode: JoinMode, verdicts: Sequence[DependencyVerdict]) -> Iterator[JoinDecision | None]:
     """Yield the join decision after each dependency finishes, in the order in which a scheduler would see them."""
-    seen = EdgeVerdict(0)
+    seen = DependencyVerdict(0)
     for left, verdict in reversed(list(enumerate(reversed(verdicts)))):
         decision, seen = evaluate_join(mode, seen, verdict, left)
         yield decision
@@ -47,7 +47,7 @@ def test_every_combination_of_three_dependencies_matches_reference(mode: JoinMod
 
 @pytest.mark.parametrize("mode", JoinMode)
 def test_finish_order_of_dependencies_does_not_change_decision(mode: JoinMode) -> None:
-    for verdicts in product(EdgeVerdict, repeat=3):
+    for verdicts in product(DependencyVerdict, repeat=3):
         found = {
             next(decision for decision in iter_decisions(mode, order) if decision) for order in permutations(verdicts)
         }
@@ -55,9 +55,9 @@ def test_finish_order_of_dependencies_does_not_change_decision(mode: JoinMode) -
 
 
 def test_only_satisfied_any_and_broken_all_succeeded_joins_decide_early() -> None:
-    for mode, verdicts in product(JoinMode, product(EdgeVerdict, repeat=3)):
+    for mode, verdicts in product(JoinMode, product(DependencyVerdict, repeat=3)):
         earlier = [decision for decision in list(iter_decisions(mode, verdicts))[:-1] if decision]
-        first = {JoinMode.ANY: EdgeVerdict.SATISFIED, JoinMode.ALL_SUCCEEDED: EdgeVerdict.BROKEN}.get(mode)
+        first = {JoinMode.ANY: DependencyVerdict.SATISFIED, JoinMode.ALL_SUCCEEDED: DependencyVerdict.BROKEN}.get(mode)
         assert bool(earlier) == (first in verdicts[:-1])
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.progress import (
+from warrener.scheduling.attempt_progress import (
     MAX_MESSAGE_LENGTH,
     MAX_PROGRESS_LINE_LENGTH,
     format_progress_line,

@@ -17,8 +17,8 @@ from warrener.scheduling.retries import (
     COUNTED_CAUSES,
     JITTER,
     UNCOUNTED_CAUSES,
-    ResourceGrowth,
     RetryPolicy,
+    RetryResourceGrowth,
     compute_retry_delay,
     get_failure_names,
     parse_duration,
@@ -142,7 +142,7 @@ GROWING = st.floats(1.001, 100).map(lambda factor: f"{factor:.3f}x")
 
 @given(GROWING, st.floats(1, 1e6), st.floats(1, 1e7), st.integers(0, 100))
 def test_timeout_grows_with_each_attempt_until_maximum(factor, first, maximum, times):
-    grow = ResourceGrowth.model_validate({"timeout": factor, "max": maximum})
+    grow = RetryResourceGrowth.model_validate({"timeout": factor, "max": maximum})
     before, now = (grow.compute_amount("timeout", first, n) for n in (times, times + 1))
     if before is None or before >= grow.max.timeout.total_seconds():
         assert now is None
@@ -151,7 +151,7 @@ def test_timeout_grows_with_each_attempt_until_maximum(factor, first, maximum, t
 
 
 def test_growth_steps_are_applied_in_order():
-    grow = ResourceGrowth.model_validate({"memory": ["4GiB", "16GiB", "64GiB"], "max": "32GiB"})
+    grow = RetryResourceGrowth.model_validate({"memory": ["4GiB", "16GiB", "64GiB"], "max": "32GiB"})
     amounts = [grow.compute_amount("memory", 2**30, times) for times in range(5)]
     assert amounts == [2**30, 4 * 2**30, 16 * 2**30, 32 * 2**30, None]
     assert grow.compute_amount("timeout", 60, 3) == 60

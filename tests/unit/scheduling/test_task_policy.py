@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.scheduling.task_policy import CorruptPolicy, TaskPolicy, parse_policy
+from warrener.scheduling.task_policy import CorruptTaskPolicy, TaskPolicy, parse_policy
 from warrener.workflow.spec.placement import validate_stored_policy
 
 
@@ -23,7 +23,7 @@ def test_copy_does_not_keep_the_stored_texts_of_the_original() -> None:
 @pytest.mark.parametrize("text", ["", "broken", "[]", '{"lease_s": "long"}'])
 def test_corrupt_policy_stays_corrupt_when_it_is_copied_and_written_back(text: str) -> None:
     policy = parse_policy(text).model_copy(update={"allow_failure": True})
-    assert isinstance(policy, CorruptPolicy)
+    assert isinstance(policy, CorruptTaskPolicy)
     assert policy.text == text
     with pytest.raises(ValueError, match="its policy is invalid"):
         validate_stored_policy(policy)

@@ -8,7 +8,7 @@ import time
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.graph import compute_upward_ranks
+from warrener.scheduling.critical_paths import compute_upward_ranks
 
 
 @st.composite

@@ -6,12 +6,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from warrener.scheduling.wait_state import AwaitRecord, CacheHit, WaitState, parse_wait_state
+from warrener.scheduling.wait_state import CacheHit, LastAwaitRecord, TaskWaitState, parse_wait_state
 
 NOW = datetime(2030, 1, 2, 3, 4, 5, 6, tzinfo=UTC)
-STATE = WaitState(
+STATE = TaskWaitState(
     ticket="t",
-    last_await=AwaitRecord("digest", NOW, is_met=True),
+    last_await=LastAwaitRecord("digest", NOW, is_met=True),
     awaited='[{"n":1}]',
     cache_outputs=("out/\udc80",),
     first_lookup_at=NOW,
@@ -23,7 +23,7 @@ STATE = WaitState(
 
 
 def test_initial_state_is_stored_as_null() -> None:
-    assert WaitState().text is None
+    assert TaskWaitState().text is None
 
 
 def test_state_survives_a_round_trip() -> None:
@@ -32,7 +32,7 @@ def test_state_survives_a_round_trip() -> None:
 
 def test_history_keeps_only_the_awaited_values_and_the_last_wait() -> None:
     assert STATE.template_values == {"awaited": [{"n": 1}], "defer_token": "new"}
-    assert STATE.history == WaitState(last_await=STATE.last_await, awaited=STATE.awaited)
+    assert STATE.history == TaskWaitState(last_await=STATE.last_await, awaited=STATE.awaited)
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"handovers": "many"}'])

@@ -14,7 +14,7 @@ from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import SUBMISSIONS_QUEUE
 from warrener.core.ids import RunId
 from warrener.messages.base import encode
-from warrener.messages.signing import SubmitKey
+from warrener.messages.signing import SubmissionSigningKey
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitReply
 
 RUN = RunId("0123456789abcdef")
@@ -23,7 +23,10 @@ RUN = RunId("0123456789abcdef")
 async def test_lost_submission_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(amqp_client, "REPLY_TIMEOUT_S", 0.01)
     broker = MemoryBroker()
-    async with AmqpClient(broker, SubmitKey(b"submit"), "me", Random(1)) as client, asyncio.TaskGroup() as tasks:
+    async with (
+        AmqpClient(broker, SubmissionSigningKey(b"submit"), "me", Random(1)) as client,
+        asyncio.TaskGroup() as tasks,
+    ):
         submitted = await broker.subscribe([SUBMISSIONS_QUEUE], prefetch=10)
         answers = tasks.create_task(client.submit({}, [RunSubmission(key="a")]))
         await submitted.ack(await submitted.receive(1))  # Drop the first submission without replying.

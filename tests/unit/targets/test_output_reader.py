@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from warrener.targets import output_reader
-from warrener.targets.base import OutputChunk
+from warrener.targets.base import JobOutputChunk
 from warrener.targets.output_reader import LocalOutputReader
 
 
@@ -34,14 +34,14 @@ def crowded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalOutputReade
 
 
 def test_many_files_are_scanned_in_one_pass(crowded: LocalOutputReader) -> None:
-    assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
+    assert crowded.read(1000) == [JobOutputChunk("stdout", b"hi")]
     assert CountingList.passes == 1
 
 
 def test_skip_to_tail_skips_files_while_enough_output_remains(crowded: LocalOutputReader) -> None:
     crowded.skip_to_tail(11)
     assert crowded._file_number == 99
-    assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
+    assert crowded.read(1000) == [JobOutputChunk("stdout", b"hi")]
     assert CountingList.passes == 2
 
 

@@ -12,11 +12,11 @@ import pytest
 
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.worker.functions import event_loops
-from warrener.worker.functions.thread_pool import CallThreadPool
-from warrener.worker.functions.worker import CallExecutor, Worker
+from warrener.worker.functions.thread_pool import FunctionThreadPool
+from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
 
 @pytest.mark.parametrize("is_coroutine", [False, True])
@@ -39,8 +39,8 @@ async def test_retry_waits_for_thread_of_previous_attempt(
 
     owner = FakeScheduler()
     await owner.listen()
-    threads = CallThreadPool(2)
-    executor = CallExecutor(worker, threads)
+    threads = FunctionThreadPool(2)
+    executor = FunctionCallExecutor(worker, threads)
     async with WorkerHarness(owner, executor, SiteLayout("s", tmp_path), slots=2) as instance:
         body = {"function": "app.blocks"}
         first = owner.make_dispatch(

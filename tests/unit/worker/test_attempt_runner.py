@@ -11,12 +11,12 @@ import pytest
 from tests.support.worker_harness import run_in_virtual_time
 from warrener.core.errors import FailureCause
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt
 
 
@@ -29,7 +29,7 @@ class BlockingExecutor:
         self.start_count = 0
         self.stop_reason: str | None = None
 
-    async def execute(self, assignment: Assignment) -> Any:
+    async def execute(self, assignment: AssignedAttempt) -> Any:
         self.start_count += 1
         try:
             await asyncio.Event().wait()
@@ -42,7 +42,9 @@ def make_attempt(*, recovered: bool) -> ActiveAttempt:
     dispatch = Dispatch.model_validate(
         {"run": "0" * 16, "n": 0, "attempt": 1, "task_name": "t", "workflow": "w", "task_kind": "job", "body": {}}
     )
-    assignment = Assignment(dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b"), None, discard_log)
+    assignment = AssignedAttempt(
+        dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b"), None, discard_log
+    )
     return ActiveAttempt(
         assignment, assignment.ref, asyncio.get_running_loop().time(), claimed=True, recovered=recovered
     )
@@ -68,7 +70,7 @@ async def test_recovered_attempt_stopped_before_reattach_is_still_terminated(rea
 
 def test_timeout_excludes_time_queued_at_target():
     class Queue(BlockingExecutor):
-        async def execute(self, assignment: Assignment) -> Any:
+        async def execute(self, assignment: AssignedAttempt) -> Any:
             assignment.timeout_start_s = float("inf")
             await asyncio.sleep(100_000)
             assignment.timeout_start_s = asyncio.get_running_loop().time()
@@ -125,7 +127,7 @@ class RaisingExecutor:
     def __init__(self, what: Any) -> None:
         self.what = what
 
-    async def execute(self, _assignment: Assignment) -> Any:
+    async def execute(self, _assignment: AssignedAttempt) -> Any:
         if isinstance(self.what, BaseException):
             raise self.what
         return self.what
@@ -153,7 +155,7 @@ async def test_output_that_raises_during_serialization_fails_attempt():
 @pytest.mark.parametrize("waits", [False, True])
 async def test_function_cancelling_own_task_does_not_affect_next_attempt(waits):
     class Cancelling(RaisingExecutor):
-        async def execute(self, _assignment: Assignment) -> Any:
+        async def execute(self, _assignment: AssignedAttempt) -> Any:
             task = asyncio.current_task()
             assert task is not None
             task.cancel()

@@ -17,11 +17,11 @@ from tests.support.waiting import wait_until
 from warrener.core.clock import SystemClock
 from warrener.core.errors import FencedError
 from warrener.core.ids import InstanceId
-from warrener.messages.heartbeats import MAX_STANDBY_HOSTS, EndedInstance
+from warrener.messages.heartbeats import MAX_STANDBY_HOSTS, EndedWorkerInstance
 from warrener.targets import failover
 from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.processes import ProcessIdentity
-from warrener.worker.failover import ActiveWorkerState, FailoverCoordinator
+from warrener.worker.failover import FailoverCoordinator, FailoverLeaseRecord
 from warrener_plugins.testing.targets import REF
 
 LEASE_S = 0.6
@@ -108,7 +108,8 @@ async def test_disconnected_worker_loses_lease_before_standby_takes_over(tmp_pat
 
 async def test_new_active_worker_inherits_tokens_of_previous_instances(tmp_path: Path) -> None:
     instances = [
-        EndedInstance(run=REF.run, n=n, attempt=1, instance_id=InstanceId(f"b{n}"), token="a" * 32) for n in range(2)
+        EndedWorkerInstance(run=REF.run, n=n, attempt=1, instance_id=InstanceId(f"b{n}"), token="a" * 32)
+        for n in range(2)
     ]
     for instance in instances:
         one = make_failover(FailoverLeaseDirectory(tmp_path / "hpc"))
@@ -150,8 +151,8 @@ async def test_active_worker_keeps_heartbeating_on_full_disk(tmp_path: Path, mon
             after = await lease_dir.read_active_record("two")
             assert not lease_dir.is_fenced()
         assert before.payload != after.payload
-        assert ActiveWorkerState.parse(before.payload) == ActiveWorkerState.parse(after.payload)
-        assert ActiveWorkerState.parse(after.payload).token == 1
+        assert FailoverLeaseRecord.parse(before.payload) == FailoverLeaseRecord.parse(after.payload)
+        assert FailoverLeaseRecord.parse(after.payload).token == 1
 
 
 async def test_only_one_of_many_workers_acquires_each_token(tmp_path: Path) -> None:
@@ -162,7 +163,7 @@ async def test_only_one_of_many_workers_acquires_each_token(tmp_path: Path) -> N
 
 
 def test_unreadable_record_does_not_count_as_exited(tmp_path: Path) -> None:
-    assert not ActiveWorkerState(token=-1).has_exited
+    assert not FailoverLeaseRecord(token=-1).has_exited
 
 
 @pytest.mark.parametrize("args", ["", '{"token": 1, "lease_s": 99999}'])

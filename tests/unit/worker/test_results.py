@@ -12,7 +12,7 @@ from tests.support.worker_harness import FakeScheduler
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.messages.base import decode, encode
 from warrener.messages.reports import AttemptOutcome, ReportBatch
-from warrener.messages.usage import ProgressReport, RequestedResources, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressReport, RequestedResources, ResourceUsage
 from warrener.worker.results import (
     MAX_MESSAGE_CHARS,
     AttemptResult,

@@ -17,8 +17,8 @@ from tests.support.worker_harness import (
     run_in_virtual_time,
 )
 from warrener.broker import topology
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 

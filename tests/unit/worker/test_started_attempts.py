@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from warrener.core.ids import AttemptRef, RunId
-from warrener.worker.attempts import MAX_RECENT_ATTEMPTS, RECENT_ATTEMPT_TTL_S, RecentAttemptSet
+from warrener.worker.attempt_manager import MAX_RECENT_ATTEMPTS, RECENT_ATTEMPT_TTL_S, RecentAttemptSet
 
 RUN = RunId("0" * 16)
 

@@ -9,7 +9,7 @@ import pytest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 
 MAP = """\
 workflow: days
@@ -56,7 +56,7 @@ def test_lines_of_file_become_map_items(tmp_path: Path, fields: str, text: str, 
 def test_missing_or_invalid_items_file_is_reported(tmp_path: Path, fields: str, text: str, description: str) -> None:
     written(tmp_path, "list", text)
     with pytest.raises(InvalidWorkflowError, match=description):
-        load_workflow(written(tmp_path, "w.yaml", MAP % fields)).plan({}, run=RunContext("0123456789abcdef", "ana"))
+        load_workflow(written(tmp_path, "w.yaml", MAP % fields)).plan({}, run=RunAttributes("0123456789abcdef", "ana"))
 
 
 def test_items_file_of_included_workflow_is_inlined(tmp_path: Path) -> None:

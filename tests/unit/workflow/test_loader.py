@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.loader import _LOADER, MAX_NODES, load_workflow, parse_plain_scalar, parse_yaml
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 
 GOOD = """\
 workflow: hello
@@ -43,7 +43,7 @@ def problems(text):
 def test_yaml_gives_the_same_definition_as_json():
     definition = load_workflow(GOOD, "f.yaml")
     assert load_workflow(json.dumps(definition.definition)).digest == definition.digest
-    first, second = definition.plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
+    first, second = definition.plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
     assert first.spec["argv"] == ["echo", "2012", "010", "1e3", "no", "2020-01-01"]
     assert first.spec["files"] == {"a.py": 'print("x")\n'}
     assert (second.policy.retry.count, second.needs) == (2, (0,))
@@ -146,7 +146,7 @@ def test_only_unquoted_merge_key_merges():
 
 def test_numbers_in_command_are_kept_as_written():
     text = "workflow: w\ntasks: {a: {job: {argv: [echo, 007, 1.10, 1e3, true, 12:30], env: {V: 3.10}}}}"
-    spec = load_workflow(text).plan({}, run=RunContext("0123456789abcdef", "ana")).tasks[0].spec
+    spec = load_workflow(text).plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks[0].spec
     assert spec == {"argv": ["echo", "007", "1.10", "1e3", "true", "12:30"], "env": {"V": "3.10"}}
 
 

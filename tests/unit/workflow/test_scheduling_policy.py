@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import job
 from warrener.core.errors import InvalidWorkflowError
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext, TaskPlan
+from warrener.workflow.planning.plan import RunAttributes, TaskPlan
 from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
 
 FILE = parse_scheduling_policy(
@@ -31,7 +31,7 @@ FILE = parse_scheduling_policy(
 
 def planned(fields: dict[str, Any], owner: str = "ada", **facts: Any) -> TaskPlan:
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": job(**fields)}}).plan(
-        {}, run=RunContext("r", owner, **facts)
+        {}, run=RunAttributes("r", owner, **facts)
     )
     return apply_task_classes(plan, FILE).tasks[0]
 
@@ -51,7 +51,7 @@ def test_task_cannot_bypass_restrictions_of_its_class() -> None:
     tasks = {name: job(**{"class": name}) for name in file.classes}
     with pytest.raises(InvalidWorkflowError, match="may not use the class urgent"):
         apply_task_classes(
-            WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunContext("r", "eve")), file
+            WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunAttributes("r", "eve")), file
         )
 
 

@@ -9,7 +9,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.task_queues import get_queue_target
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, apply_targets, parse_targets_config
 from warrener_services.cli.doctor.targets import evaluate_accounts
 
@@ -21,7 +21,9 @@ def get_key(owner, target, config=TARGETS_CONFIG, **fields):
     definition = WorkflowDefinition.parse(
         {"workflow": "w", "tasks": {"t": {"job": {"argv": ["x"], "target": target}, **fields}}}
     )
-    return apply_targets(definition.plan({}, run=RunContext("0123456789abcdef", owner)), config).tasks[0].scheduling_key
+    return (
+        apply_targets(definition.plan({}, run=RunAttributes("0123456789abcdef", owner)), config).tasks[0].scheduling_key
+    )
 
 
 def test_job_goes_to_task_queue_of_owners_account_on_its_target():

@@ -10,9 +10,9 @@ from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.scheduling.task_policy import parse_policy
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.planning.unresolved_spec import resolve_spec
-from warrener.workflow.spec.kinds import JobSpec
+from warrener.workflow.spec.task_kinds import JobSpec
 from warrener.workflow.targets_config import (
     EMPTY_TARGETS_CONFIG,
     apply_targets,
@@ -20,7 +20,7 @@ from warrener.workflow.targets_config import (
     validate_jobs,
     validate_sub_workflow_jobs,
 )
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 
 GIB = 1024**3
 TARGETS_CONFIG = parse_targets_config(
@@ -44,7 +44,7 @@ TARGETS_CONFIG = parse_targets_config(
 def planned(job, config=TARGETS_CONFIG, *, given=None, **fields):
     params = dict.fromkeys(given or {}, "")
     definition = WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": {"t": {"job": job, **fields}}})
-    return apply_targets(definition.plan(given or {}, run=RunContext("0123456789abcdef", "me")), config).tasks[0]
+    return apply_targets(definition.plan(given or {}, run=RunAttributes("0123456789abcdef", "me")), config).tasks[0]
 
 
 def get_problems(job, config=TARGETS_CONFIG, **fields):
@@ -79,7 +79,7 @@ def test_target_defaults_fill_unset_resources():
 
 def test_plan_is_unchanged_without_targets_file():
     definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": {"argv": ["a"], "target": "any"}}}})
-    plan = definition.plan({}, run=RunContext("0123456789abcdef", "me"))
+    plan = definition.plan({}, run=RunAttributes("0123456789abcdef", "me"))
     assert apply_targets(plan, EMPTY_TARGETS_CONFIG) == plan
     assert apply_targets(plan, EMPTY_TARGETS_CONFIG).tasks[0] is plan.tasks[0]
 
@@ -182,17 +182,19 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
         },
     }  # fmt: skip
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
-        {}, run=RunContext("0123456789abcdef", "me")
+        {}, run=RunAttributes("0123456789abcdef", "me")
     )
     unresolved = json.loads(apply_targets(plan, TARGETS_CONFIG).tasks[1].spec_json)
     body = resolve_spec(
-        unresolved, {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}}, eval_budget=EvaluationBudget()
+        unresolved,
+        {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}},
+        eval_budget=TemplateCostBudget(),
     )
     assert body["argv"] == ["gmx", "$(id)"]
     assert body["resources"] == {"cpus": 2, "memory": 2 * GIB}
     with pytest.raises(TaskFailedError, match="resources\\.cpus: 99 exceeds the maximum per job on hpc: 16"):
         resolve_spec(
-            unresolved, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, eval_budget=EvaluationBudget()
+            unresolved, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, eval_budget=TemplateCostBudget()
         )
 
 
@@ -269,7 +271,7 @@ def test_shared_sub_workflows_are_validated_once():
 def test_identical_jobs_share_one_resolved_spec():
     tasks = {f"t{n}": {"job": {"argv": ["a"], "target": "hpc"}} for n in range(3)}
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
-        {}, run=RunContext("0123456789abcdef", "me")
+        {}, run=RunAttributes("0123456789abcdef", "me")
     )
     first, *others = apply_targets(plan, TARGETS_CONFIG).tasks
     assert [task.name for task in (first, *others)] == ["t0", "t1", "t2"]

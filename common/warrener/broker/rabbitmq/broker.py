@@ -16,9 +16,9 @@ import structlog
 from aiormq.exceptions import ChannelNotFoundEntity
 
 from warrener.broker.base import Message, QueueDeclaration, QueueLostCallback
-from warrener.broker.rabbitmq.connection import ReconnectingConnection, ResourceAlarm, parse_broker_url
+from warrener.broker.rabbitmq.connection import BrokerResourceAlarm, ReconnectingConnection, parse_broker_url
 from warrener.broker.rabbitmq.errors import describe_channel_closure, describe_error, translate_errors
-from warrener.broker.rabbitmq.frames import AmqpConnection
+from warrener.broker.rabbitmq.frame_codec import AmqpConnection
 from warrener.broker.rabbitmq.publisher import ConfirmPublisher, MessageNackedError, MessageReturnedError
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
 from warrener.broker.rabbitmq.topology import (
@@ -67,7 +67,7 @@ class RabbitMQBroker(AsyncCloseable):
             prepare=_prepare_consuming,
         )
         self._rejecting_queues = dict(REJECT_WHEN_FULL_QUEUES)
-        self._alarm = ResourceAlarm(self._publish_connection.address)
+        self._alarm = BrokerResourceAlarm(self._publish_connection.address)
         self._subscriptions: dict[AmqpSubscription, None] = {}
         self._closed = False
         self._tasks = [

@@ -30,7 +30,7 @@ from aiormq import spec
 from yarl import URL
 
 from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error
-from warrener.broker.rabbitmq.frames import AmqpConnection, install_lenient_decoders
+from warrener.broker.rabbitmq.frame_codec import AmqpConnection, install_lenient_decoders
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 from warrener.core.errors import BrokerBlockedError, BrokerUnavailableError, InvalidSettingsError
@@ -255,7 +255,7 @@ _UNBLOCKED_HANDLER_ATTR = "_Connection__handle_connection_unblocked"
 """aiormq does not expose the reason for an alarm. Only these private methods of its connection receive it."""
 
 
-class ResourceAlarm:
+class BrokerResourceAlarm:
     """Tracks whether the broker has blocked the current connection because of a memory or disk alarm."""
 
     def __init__(self, address: str) -> None:

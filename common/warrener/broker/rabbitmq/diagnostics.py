@@ -16,7 +16,7 @@ from aio_pika.connection import make_url
 from aiormq.exceptions import ChannelAccessRefused, ChannelNotFoundEntity
 from yarl import URL
 
-from warrener.broker.rabbitmq.connection import BrokerNodes, ResourceAlarm, parse_broker_url
+from warrener.broker.rabbitmq.connection import BrokerNodes, BrokerResourceAlarm, parse_broker_url
 from warrener.broker.rabbitmq.errors import describe_error, translate_errors
 from warrener.broker.rabbitmq.topology import open_channel
 from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES
@@ -92,7 +92,7 @@ async def _connect_and_diagnose(url: URL, queues: Sequence[str], owners: Sequenc
     connection = aio_pika.Connection(
         make_url(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
     )
-    alarm = ResourceAlarm(address)
+    alarm = BrokerResourceAlarm(address)
     try:
         with translate_errors(f"no connection to the broker at {address}"):
             async with asyncio.timeout(_TIMEOUT_S):
@@ -108,7 +108,11 @@ async def _connect_and_diagnose(url: URL, queues: Sequence[str], owners: Sequenc
 
 
 async def _collect_diagnostics(
-    connection: AbstractConnection, address: str, queues: Sequence[str], owners: Sequence[str], alarm: ResourceAlarm
+    connection: AbstractConnection,
+    address: str,
+    queues: Sequence[str],
+    owners: Sequence[str],
+    alarm: BrokerResourceAlarm,
 ) -> BrokerDiagnostics:
     assert connection.transport is not None
     aiormq_connection = connection.transport.connection

@@ -20,7 +20,12 @@ from pamqp.frame import marshal
 
 from warrener.broker.base import Message
 from warrener.broker.rabbitmq.errors import describe_channel_closure
-from warrener.broker.rabbitmq.frames import AmqpConnection, ChannelFrameHandler, IncomingMessage, encode_content_frames
+from warrener.broker.rabbitmq.frame_codec import (
+    AmqpConnection,
+    ChannelFrameHandler,
+    IncomingAmqpMessage,
+    encode_content_frames,
+)
 
 
 class MessageReturnedError(Exception):
@@ -92,7 +97,7 @@ class ConfirmPublisher:
         method = _encode_publish_method(message.exchange, message.routing_key, message.mandatory, number)
         return [method, *encode_content_frames(message, number, self._channel.max_content_size)]
 
-    def _on_return(self, content: IncomingMessage) -> None:
+    def _on_return(self, content: IncomingAmqpMessage) -> None:
         number = self._sequence_by_message_id.get(content.properties.message_id, 0)
         if number in self._unconfirmed:
             # The broker still sends a confirm after the return.

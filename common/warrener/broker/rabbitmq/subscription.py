@@ -14,10 +14,10 @@ from aiormq import spec
 from aiormq.abc import AbstractChannel, DeliveredMessage
 from aiormq.channel import Channel
 
-from warrener.broker.base import Delivery, QueueDeclaration, QueueLostCallback
+from warrener.broker.base import BrokerDelivery, QueueDeclaration, QueueLostCallback
 from warrener.broker.rabbitmq.connection import ReconnectingConnection
 from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error, translate_errors
-from warrener.broker.rabbitmq.frames import AmqpConnection, ChannelFrameHandler, IncomingMessage
+from warrener.broker.rabbitmq.frame_codec import AmqpConnection, ChannelFrameHandler, IncomingAmqpMessage
 from warrener.broker.rabbitmq.topology import declare_queues, find_missing_queues, open_channel
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import cancel_and_wait, count_cancellations, raise_if_cancelled, wait_for_event
@@ -62,7 +62,7 @@ class AmqpSubscription:
         self._delivery_count = 0  # The total across all channels.
         self._channel: Channel | None = None
         self._consuming: set[str] = set()  # Queue names, which also serve as consumer tags.
-        self._arrived: deque[IncomingMessage] = deque()
+        self._arrived: deque[IncomingAmqpMessage] = deque()
         self._unacked: dict[int, None] = {}  # The tags that `receive` has returned, in ascending order.
         self._lock = asyncio.Lock()
         self._changed = asyncio.Event()
@@ -86,7 +86,7 @@ class AmqpSubscription:
         else:
             self._first_try.set_result(None)  # Later errors are logged instead of raised.
 
-    async def receive(self, limit: int) -> Sequence[Delivery]:
+    async def receive(self, limit: int) -> Sequence[BrokerDelivery]:
         while True:
             if self._closed:
                 raise BrokerUnavailableError("this subscription was closed")
@@ -96,10 +96,10 @@ class AmqpSubscription:
             self._changed.clear()
             await self._changed.wait()
 
-    async def ack(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[BrokerDelivery]) -> None:
         await self._settle_deliveries(deliveries, requeue=False)
 
-    async def requeue(self, deliveries: Iterable[Delivery]) -> None:
+    async def requeue(self, deliveries: Iterable[BrokerDelivery]) -> None:
         await self._settle_deliveries(deliveries, requeue=True)
 
     async def pause(self) -> None:
@@ -252,7 +252,7 @@ class AmqpSubscription:
         while self._arrived:
             await channel.basic_nack(self._arrived.pop().delivery_tag, requeue=True, wait=False)
 
-    def _on_deliver(self, channel: Channel, content: IncomingMessage) -> None:
+    def _on_deliver(self, channel: Channel, content: IncomingAmqpMessage) -> None:
         if channel is self._channel:
             self._delivery_count += 1
             self._arrived.append(content)
@@ -260,7 +260,7 @@ class AmqpSubscription:
 
     # Acknowledgements
 
-    async def _settle_deliveries(self, deliveries: Iterable[Delivery], *, requeue: bool) -> None:
+    async def _settle_deliveries(self, deliveries: Iterable[BrokerDelivery], *, requeue: bool) -> None:
         tags = [delivery.tag for delivery in deliveries]
         # The lock keeps acks in order on the wire. "Ack up to 5" after "ack up to 8" would close the channel.
         async with self._lock_channel() as channel:
@@ -288,12 +288,12 @@ class AmqpSubscription:
             await _ack_or_nack(channel, number, multiple=False, requeue=requeue)
             self._unacked.pop(number, None)
 
-    def _build_delivery(self, content: IncomingMessage) -> Delivery:
+    def _build_delivery(self, content: IncomingAmqpMessage) -> BrokerDelivery:
         self._unacked[content.delivery_tag] = None
         kind, message_id, priority, reply_to, correlation_id, headers = content.properties
         queue, exchange, key = content.method_fields
         text_headers = {name: _to_text(value) for name, value in headers.items()} if headers else {}
-        return Delivery(
+        return BrokerDelivery(
             queue, exchange, key, kind, content.body, message_id, content.redelivered, priority, reply_to,
             correlation_id, text_headers, _DeliveryTag(self._channel, content.delivery_tag),
         )  # fmt: skip

@@ -13,30 +13,30 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from warrener.api.admin import (
-    AdminFileView,
+    ConfigFileVersionView,
     ConfigValueView,
     GatewayHealthView,
-    HoldView,
+    GossipMemberView,
     LimitDetailView,
+    LimitHoldView,
     LimitView,
-    MemberView,
-    PlanView,
-    PoolView,
+    RunPlanView,
     SchedulingPolicyView,
     SuspensionView,
-    TargetsView,
+    TargetsFileView,
+    WorkerPoolView,
     WorkerView,
 )
 from warrener.api.alerts import AlertDetailView, AlertView, DeadLetterDetailView, DeadLetterView, EmailAddressView
-from warrener.client.endpoints.base import Endpoints
+from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import as_list, build_path, build_run_request, build_submission
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.client.builder import Workflow
+    from warrener.client.workflow_builder import Workflow
 
 
-class AdminApi(Endpoints):
+class AdminApi(ClientApiBase):
     """The client methods that administer the installation."""
 
     async def get_health(self) -> GatewayHealthView:
@@ -59,11 +59,11 @@ class AdminApi(Endpoints):
         """Unset a setting, so that each service's local value applies again."""
         return await self._delete(ConfigValueView, build_path("config", name), idempotent=True)
 
-    async def get_targets(self) -> TargetsView:
+    async def get_targets(self) -> TargetsFileView:
         """Return the current version of the targets file."""
-        return await self._get(TargetsView, "/targets")
+        return await self._get(TargetsFileView, "/targets")
 
-    async def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsView:
+    async def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsFileView:
         """Apply a new version of the targets file.
 
         Args:
@@ -74,7 +74,7 @@ class AdminApi(Endpoints):
             InvalidWorkflowError: If the file is invalid.
             ConflictError: If `after` is not the current version.
         """
-        return await self._put(TargetsView, "/targets", {"file": dict(file), "after": after, "by": self._owner})
+        return await self._put(TargetsFileView, "/targets", {"file": dict(file), "after": after, "by": self._owner})
 
     async def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> SuspensionView:
         """Stop sending new jobs to a target.
@@ -97,9 +97,9 @@ class AdminApi(Endpoints):
         """
         return await self._delete(SuspensionView, build_path("suspensions", "target", name))
 
-    async def list_members(self) -> list[MemberView]:
+    async def list_members(self) -> list[GossipMemberView]:
         """List the members of the gossip pool that the gateway knows about."""
-        return await self._get(list[MemberView], "/members")
+        return await self._get(list[GossipMemberView], "/members")
 
     async def list_workers(self) -> list[WorkerView]:
         """List the workers that have sent a heartbeat within the last hour."""
@@ -188,7 +188,7 @@ class AdminApi(Endpoints):
 
     async def hold_limit(
         self, name: str, seconds: float, *, units: int = 1, reason: str = "", hold: str | None = None
-    ) -> HoldView:
+    ) -> LimitHoldView:
         """Reserve units of a concurrency limit for a period of time, so that tasks cannot use them.
 
         Such a reservation is called a hold. Pass the ID of an existing hold to renew it.
@@ -207,21 +207,21 @@ class AdminApi(Endpoints):
             ConflictError: If the limit cannot accommodate the hold, or `hold` belongs to another limit.
         """
         body = {"seconds": seconds, "units": units, "by": self._owner, "reason": reason}
-        return await self._put(HoldView, build_path("limits", name, "holds", hold or secrets.token_hex(6)), body)
+        return await self._put(LimitHoldView, build_path("limits", name, "holds", hold or secrets.token_hex(6)), body)
 
-    async def release_limit(self, name: str, hold: str) -> HoldView:
+    async def release_limit(self, name: str, hold: str) -> LimitHoldView:
         """Give back the units of a concurrency limit that `hold_limit` reserved, before the reservation expires.
 
         Raises:
             NotFoundError: If there is no such hold.
         """
-        return await self._delete(HoldView, build_path("limits", name, "holds", hold))
+        return await self._delete(LimitHoldView, build_path("limits", name, "holds", hold))
 
     async def get_scheduling_policy(self) -> SchedulingPolicyView:
         """Return the current scheduling file, the fair-share usage, and all pauses and drains."""
         return await self._get(SchedulingPolicyView, "/scheduling-policy")
 
-    async def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> AdminFileView:
+    async def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> ConfigFileVersionView:
         """Apply a new version of the scheduling file.
 
         Args:
@@ -233,7 +233,7 @@ class AdminApi(Endpoints):
             ConflictError: If `after` is not the current version.
         """
         body = {"file": dict(file), "after": after, "by": self._owner}
-        return await self._put(AdminFileView, "/scheduling-policy", body)
+        return await self._put(ConfigFileVersionView, "/scheduling-policy", body)
 
     async def pause_all(self, scope: str, name: str, *, reason: str = "") -> SuspensionView:
         """Stop starting new tasks in a scope.
@@ -264,18 +264,18 @@ class AdminApi(Endpoints):
         *,
         owner: str | None = None,
         **extra: Any,
-    ) -> PlanView:
+    ) -> RunPlanView:
         """Predict how a run would execute, without submitting it. The arguments are the same as for `submit`.
 
         Raises:
             InvalidWorkflowError: If the workflow or the parameters are invalid.
         """
         submission = build_submission(workflow, owner=owner or self._owner, runs=[build_run_request(params, **extra)])
-        return await self._send(PlanView, replace(submission, path="/plans"))
+        return await self._send(RunPlanView, replace(submission, path="/plans"))
 
-    async def list_pools(self) -> list[PoolView]:
+    async def list_pools(self) -> list[WorkerPoolView]:
         """List the worker pools that autoscalers manage."""
-        return await self._get(list[PoolView], "/pools")
+        return await self._get(list[WorkerPoolView], "/pools")
 
     async def list_dead_letters(self, *, limit: int = 100) -> list[DeadLetterView]:
         """List up to `limit` dead letters, which are messages that could not be processed."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
-from warrener.client.address import get_default_owner
-from warrener.client.connection import Connection
+from warrener.client.connection import GatewayConnection
+from warrener.client.gateway_address import get_default_owner
 from warrener.client.requests import HttpRequest
 from warrener.client.responses import parse_view
 from warrener.core.json_utils import Json
@@ -14,10 +14,10 @@ from warrener.core.json_utils import Json
 V = TypeVar("V")
 
 
-class Endpoints:
+class ClientApiBase:
     """The base of the groups of client methods. It sends requests and parses the responses into models."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: GatewayConnection) -> None:
         self._connection = connection
         self._owner = get_default_owner()
 

@@ -10,20 +10,20 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from warrener.api.code_packages import OfferPackageResponse
-from warrener.client.endpoints.base import Endpoints
+from warrener.api.code_packages import MissingChunksResponse
+from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path, load_definition
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.code_package import GIT_PREFIX, PACKAGE_CHUNK_BYTES, CodePackage, build_package, checkout_git_source
 
 if TYPE_CHECKING:
-    from warrener.client.builder import Workflow
+    from warrener.client.workflow_builder import Workflow
 
     _WorkflowSource = Workflow | Mapping[str, Json] | Path | str
 
 
-class CodePackageApi(Endpoints):
+class CodePackageApi(ClientApiBase):
     """The client methods that upload code packages."""
 
     async def prepare(
@@ -50,13 +50,13 @@ class CodePackageApi(Endpoints):
         path, content = build_path("code-packages", package.digest), memoryview(package.content)
         chunks = [content[start : start + PACKAGE_CHUNK_BYTES] for start in range(0, len(content), PACKAGE_CHUNK_BYTES)]
         digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]
-        while missing := (await self._put(OfferPackageResponse, path, {"chunks": digests})).missing:
+        while missing := (await self._put(MissingChunksResponse, path, {"chunks": digests})).missing:
             for digest in missing:
                 body = {"content": urlsafe_b64encode(chunks[digests.index(digest)]).decode()}
                 await self._post(object, f"{path}/chunks", body)
 
 
-class SubmitAttachments(NamedTuple):
+class SubmissionCodeAndValues(NamedTuple):
     """The code package that is submitted with a workflow, and the name of the workflow's `values` set to use (`env`).
 
     `checkout` is the directory of the Git checkout, if the code comes from Git.
@@ -85,7 +85,7 @@ class SubmitAttachments(NamedTuple):
 
 
 @contextmanager
-def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[SubmitAttachments]:
+def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[SubmissionCodeAndValues]:
     """Build a code package from a directory or a Git commit. A checkout exists only while the context is open.
 
     Raises:
@@ -93,9 +93,9 @@ def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[Su
     """
     if isinstance(code, str) and code.startswith(GIT_PREFIX):
         with checkout_git_source(code) as (directory, source):
-            yield SubmitAttachments(build_package(directory, source), env, directory)
+            yield SubmissionCodeAndValues(build_package(directory, source), env, directory)
     else:
-        yield SubmitAttachments(None if code is None else build_package(Path(code)), env)
+        yield SubmissionCodeAndValues(None if code is None else build_package(Path(code)), env)
 
 
 def _prepare_definition(

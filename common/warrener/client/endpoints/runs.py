@@ -31,8 +31,8 @@ from warrener.api.tasks import (
     TaskGroupPage,
     TaskPage,
 )
-from warrener.client.connection import Connection
-from warrener.client.endpoints.base import Endpoints
+from warrener.client.connection import GatewayConnection
+from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import (
     LONG_POLL_S,
     TIMEOUT_S,
@@ -51,10 +51,10 @@ from warrener.client.responses import build_run_error
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json, dump_json
-from warrener.messages.control import RunCompletion
+from warrener.messages.control import RunCompletionStatus
 
 if TYPE_CHECKING:
-    from warrener.client.builder import Workflow
+    from warrener.client.workflow_builder import Workflow
 
 RunHandle = TypeVar("RunHandle")
 """The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""
@@ -66,7 +66,7 @@ class HasRunId(Protocol):
     id: str
 
 
-class RunApi(Endpoints, ABC, Generic[RunHandle]):
+class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
     """The client methods for runs and their tasks."""
 
     async def submit(
@@ -363,12 +363,12 @@ class RunApi(Endpoints, ABC, Generic[RunHandle]):
         """Resume a paused run."""
         return await self._send_command("resume", run, reason)
 
-    async def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
+    async def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletionStatus]:
         """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
 
         Runs that are no longer in the database are omitted.
         """
-        return await self._post(list[RunCompletion], "/runs/completions", {"runs": _get_run_ids(runs)})
+        return await self._post(list[RunCompletionStatus], "/runs/completions", {"runs": _get_run_ids(runs)})
 
     async def list_dependencies(self, run: str) -> list[DependencyView]:
         """Return the dependencies between the tasks of a run."""
@@ -493,7 +493,7 @@ class AsyncRun:
         note: A description of how the existing run differs from this submission, or a warning.
     """
 
-    def __init__(self, client: RunApi[Any], connection: Connection, run: SubmittedRun) -> None:
+    def __init__(self, client: RunApi[Any], connection: GatewayConnection, run: SubmittedRun) -> None:
         self._client, self._connection = client, connection
         self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
 

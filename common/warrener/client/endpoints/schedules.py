@@ -10,16 +10,22 @@ from typing import TYPE_CHECKING, Any
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
-from warrener.api.schedules import BackfillView, DeployResponse, OccurrencePage, ScheduleDetailView, ScheduleView
-from warrener.client.endpoints.base import Endpoints
+from warrener.api.schedules import (
+    BackfillView,
+    DeployResponse,
+    ScheduleDetailView,
+    ScheduleOccurrencePage,
+    ScheduleView,
+)
+from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.client.builder import Workflow
+    from warrener.client.workflow_builder import Workflow
 
 
-class ScheduleApi(Endpoints):
+class ScheduleApi(ClientApiBase):
     """The client methods for deployed workflows, schedules and backfills."""
 
     async def deploy(
@@ -123,7 +129,7 @@ class ScheduleApi(Endpoints):
 
     async def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50
-    ) -> OccurrencePage:
+    ) -> ScheduleOccurrencePage:
         """Return a page of a schedule's history, latest logical time first.
 
         Pass the page's `next` as `before` to get the next page.
@@ -132,7 +138,9 @@ class ScheduleApi(Endpoints):
             NotFoundError: If the workflow is unknown.
         """
         path = build_path("schedules", workflow, "occurrences")
-        return await self._get(OccurrencePage, path, project=project, before=before and before.isoformat(), limit=limit)
+        return await self._get(
+            ScheduleOccurrencePage, path, project=project, before=before and before.isoformat(), limit=limit
+        )
 
     async def create_backfill(
         self, /, workflow: str, start: date | str, end: date | str, *, project: str | None = None, **extra: Any

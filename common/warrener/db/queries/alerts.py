@@ -10,7 +10,7 @@ from typing import Any
 from sqlalchemy import Row, bindparam, false, func, insert, select, tuple_, update
 
 from warrener.core.errors import FencedError
-from warrener.db.queries.base import Queries, build_upsert
+from warrener.db.queries.base import BaseQueries, build_upsert
 from warrener.db.rows.alerts import (
     AlertFilter,
     AlertRow,
@@ -40,7 +40,7 @@ _SEVERITIES = frozenset(Severity)
 _ALERT_ROW_FIELDS = tuple(name for name in get_field_names(AlertRow) if name != "alert")
 
 
-class AlertQueries(Queries):
+class AlertQueries(BaseQueries):
     """Queries for alerts. Alerts about the same problem share an incident key, and form one incident."""
 
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
@@ -162,7 +162,7 @@ _MAX_TASKS = 20_000
 _RUN_COLUMNS = runs.c["id", "workflow", "owner", "site", "state", "accepted_at", "unfinished", "tasks"]
 
 
-class OverdueQueries(Queries):
+class OverdueWorkQueries(BaseQueries):
     """Queries for tasks and runs that are taking longer than they should."""
 
     def list_overdue_tasks(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[OverdueTask]:
@@ -249,7 +249,7 @@ class OverdueQueries(Queries):
         return self._count(select(tasks.c.n).where(IS_READY).limit(maximum))
 
 
-class NotificationQueries(Queries):
+class NotificationQueries(BaseQueries):
     """Queries for notifications."""
 
     def lock(self) -> None:
@@ -320,7 +320,7 @@ class NotificationQueries(Queries):
         self._connection.execute(update(notifications).where(condition).values(values))
 
 
-class EmailAddressQueries(Queries):
+class EmailAddressQueries(BaseQueries):
     """Queries for owners' email addresses. Writers must call `NotificationQueries.lock` first."""
 
     def get_by_owners(self, owners: Collection[str]) -> dict[str, EmailAddressRow]:

@@ -6,7 +6,7 @@ table over `json_each` of one JSON array. The statement's text stays constant, w
 and a batch of a thousand rows needs only one round trip.
 
 Building a statement can take longer than running it. The statements that a scheduler runs in its ticks are therefore
-built once, and take their lists through a `RowsParameter`. Other statements can use `Queries._is_in`.
+built once, and take their lists through a `SqlRowListParameter`. Other statements can use `BaseQueries._is_in`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.types import TypeEngine
 
 from warrener.core.json_utils import dump_json
-from warrener.db.tables import Timestamp, get_field_names, installation, to_microseconds
+from warrener.db.tables import TimestampColumnType, get_field_names, installation, to_microseconds
 
 R = TypeVar("R")
 Parameters = Mapping[str, Any] | None
@@ -50,7 +50,7 @@ Parameters = Mapping[str, Any] | None
 LIMIT_PARAMETER = bindparam("limit", type_=Integer())
 
 
-class Queries:
+class BaseQueries:
     """A group of queries that run on the connection of one transaction."""
 
     def __init__(self, connection: Connection) -> None:
@@ -88,7 +88,7 @@ class Queries:
 
     def _is_in(self, column_: ColumnElement[Any], values: Iterable[str] | Iterable[datetime]) -> ColumnElement[bool]:
         """Return the condition that a text or timestamp column holds one of any number of values."""
-        is_timestamp = isinstance(column_.type, Timestamp)
+        is_timestamp = isinstance(column_.type, TimestampColumnType)
         stored = [to_microseconds(value) if isinstance(value, datetime) else value for value in values]
         if self._dialect == "postgresql":
             array = literal(stored, ARRAY(BigInteger) if is_timestamp else ARRAY(Text))
@@ -161,7 +161,7 @@ def build_select_queued(query: Select[Any], table: Table, shards: tuple[int, ...
 # Lists as parameters
 
 
-class RowsParameter:
+class SqlRowListParameter:
     """Passes a list of rows to an SQL statement as a parameter, which the statement can use like a table."""
 
     def __init__(self, dialect: str, columns: Mapping[str, TypeEngine[Any]]) -> None:
@@ -182,23 +182,23 @@ class RowsParameter:
 
 
 @lru_cache
-def build_text_parameter(dialect: str) -> RowsParameter:
-    """Return a `RowsParameter` with a single text column named `text`."""
-    return RowsParameter(dialect, {"text": Text()})
+def build_text_parameter(dialect: str) -> SqlRowListParameter:
+    """Return a `SqlRowListParameter` with a single text column named `text`."""
+    return SqlRowListParameter(dialect, {"text": Text()})
 
 
 @lru_cache
-def build_task_refs_parameter(dialect: str) -> RowsParameter:
-    """Return a `RowsParameter` for `TaskRef` values. A run can have more tasks than a statement can have parameters."""
-    return RowsParameter(dialect, {"run": Text(), "n": Integer()})
+def build_task_refs_parameter(dialect: str) -> SqlRowListParameter:
+    """Return one parameter for many `TaskRef` values, because the number of SQL parameters is limited."""
+    return SqlRowListParameter(dialect, {"run": Text(), "n": Integer()})
 
 
 @lru_cache
 def build_in_condition(
     table: Table, dialect: str, columns: tuple[str, ...]
-) -> tuple[ColumnElement[bool], RowsParameter]:
+) -> tuple[ColumnElement[bool], SqlRowListParameter]:
     """Return a condition that the columns match one of the bound rows, and the parameter that binds those rows."""
-    bound = RowsParameter(dialect, {name: table.c[name].type for name in columns})
+    bound = SqlRowListParameter(dialect, {name: table.c[name].type for name in columns})
     key = tuple_(*table.c[columns]) if len(columns) > 1 else table.c[columns[0]]
     if dialect == "postgresql" and len(columns) == 1:  # Avoid a join, which the planner could reorder.
         return key == any_(bindparam(f"rows_{columns[0]}", type_=ARRAY(key.type))), bound

@@ -9,12 +9,12 @@ from functools import cache
 
 from sqlalchemy import Connection, Executable, Table, func, insert, select
 
-from warrener.db.queries.base import Queries
+from warrener.db.queries.base import BaseQueries
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
 from warrener.db.tables import configuration
 
 
-class SettingQueries(Queries):
+class SettingQueries(BaseQueries):
     """Queries for the installation-wide settings that can change at run time.
 
     Each setting that was ever set has one row, with the version at which it last changed.
@@ -46,7 +46,7 @@ def _newest_version(table: Table) -> Executable:
     return select(func.coalesce(func.max(table.c.version), 0))
 
 
-class ConfigFileQueries(Queries):
+class ConfigFileQueries(BaseQueries):
     """Queries for the versions of one configuration file, which are numbered from 1."""
 
     def __init__(self, connection: Connection, table: Table) -> None:

@@ -1,6 +1,6 @@
 """SQL queries for the event processor's tables.
 
-`KeyedTable` provides generic access to one table by key or by column values, and caches each form of statement.
+`KeyedTableAccessor` provides generic access to one table by key or by column values, and caches each form of statement.
 `EventQueries` adds the queries that need more than that.
 """
 
@@ -35,38 +35,38 @@ from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
-    Queries,
+    BaseQueries,
     R,
-    RowsParameter,
+    SqlRowListParameter,
     build_in_condition,
     build_select_queued,
     build_upsert,
     to_shard_tuple,
 )
-from warrener.db.queries.commands import is_not_excluded
-from warrener.db.rows.commands import REOPENING_ACTIONS
+from warrener.db.queries.run_commands import is_not_excluded
 from warrener.db.rows.events import (
     ANY_KEY,
     INHERITANCE_TOPIC,
-    CacheEntryRow,
-    CacheStatsRow,
-    ConsumerRow,
     DatasetReadRow,
     DatasetRow,
     DatasetVersionRow,
-    DeliveryRow,
-    InboxItemRow,
+    EventConsumerRow,
+    EventDeliveryRow,
+    EventJournalEntryRow,
+    EventProcessorInboxRow,
+    EventSubscriptionRow,
     InheritedUrgencyRow,
-    JournalEntryRow,
-    PendingBatchRow,
-    SubscriptionRow,
-    TimedRun,
-    TopicLinkRow,
-    WaitInterestRow,
-    WaitRow,
-    WakeupRow,
+    PendingEventBatchRow,
+    ResultCacheEntryRow,
+    ResultCacheStatsRow,
+    RunWithLogicalTime,
+    TaskWaitRow,
+    TaskWaitTopicRow,
+    TaskWakeupRow,
+    WorkflowTopicLinkRow,
 )
-from warrener.db.rows.runs import RunExclusion
+from warrener.db.rows.run_commands import REOPENING_ACTIONS
+from warrener.db.rows.runs import RunExclusionFilter
 from warrener.db.tables import (
     audit_entries,
     build_creation_key,
@@ -84,12 +84,12 @@ from warrener.db.tables import (
     wakeups,
 )
 from warrener.scheduling.circuits import Circuit
-from warrener.scheduling.ordering import Urgency, combine_urgencies
+from warrener.scheduling.ordering import TaskUrgency, combine_urgencies
 
 _ColumnNames = tuple[str, ...]
 
 
-class KeyedTable(Queries, Generic[R]):
+class KeyedTableAccessor(BaseQueries, Generic[R]):
     """Reads and writes the rows of one table by primary key or by column values.
 
     A key of several columns is a tuple. Each keyword argument in `equal` requires a column to have the given value.
@@ -170,13 +170,13 @@ def _build_equalities(table: Table, names: Iterable[str]) -> list[ColumnElement[
 @lru_cache
 def _build_select_in(
     table: Table, dialect: str, columns: _ColumnNames, equal: _ColumnNames
-) -> tuple[Select[Any], RowsParameter]:
+) -> tuple[Select[Any], SqlRowListParameter]:
     condition, bound = build_in_condition(table, dialect, columns)
     return select(table).where(condition, *_build_equalities(table, equal)), bound
 
 
 @lru_cache
-def _build_delete(table: Table, dialect: str) -> tuple[Executable, RowsParameter]:
+def _build_delete(table: Table, dialect: str) -> tuple[Executable, SqlRowListParameter]:
     condition, bound = build_in_condition(table, dialect, _get_key_columns(table))
     return delete(table).where(condition), bound
 
@@ -196,11 +196,13 @@ def _build_select_due(table: Table, equal: _ColumnNames) -> Select[Any]:
 
 
 @lru_cache
-def _build_batch_upsert(table: Table, dialect: str, *, keep_existing: bool) -> tuple[Executable, RowsParameter | None]:
+def _build_batch_upsert(
+    table: Table, dialect: str, *, keep_existing: bool
+) -> tuple[Executable, SqlRowListParameter | None]:
     upsert = build_upsert(table, dialect, keep_existing=keep_existing)
     if dialect != "postgresql":
         return upsert, None
-    bound = RowsParameter(dialect, {column.name: column.type for column in table.c})
+    bound = SqlRowListParameter(dialect, {column.name: column.type for column in table.c})
     return upsert.from_select([*table.c], select(bound.table)), bound
 
 
@@ -235,32 +237,32 @@ _SELECT_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]
 )
 
 
-class EventQueries(Queries):
+class EventQueries(BaseQueries):
     """The event processor's tables, and the queries that need more than a lookup by key."""
 
-    inbox_items: KeyedTable[InboxItemRow]
-    wakeups: KeyedTable[WakeupRow]
-    entries: KeyedTable[JournalEntryRow]
-    datasets: KeyedTable[DatasetRow]
-    versions: KeyedTable[DatasetVersionRow]
-    reads: KeyedTable[DatasetReadRow]
-    links: KeyedTable[TopicLinkRow]
-    consumers: KeyedTable[ConsumerRow]
-    deliveries: KeyedTable[DeliveryRow]
-    pending_batches: KeyedTable[PendingBatchRow]
-    waits: KeyedTable[WaitRow]
-    interests: KeyedTable[WaitInterestRow]
-    inherited_urgencies: KeyedTable[InheritedUrgencyRow]
-    results: KeyedTable[CacheEntryRow]
-    cache_stats: KeyedTable[CacheStatsRow]
-    circuits: KeyedTable[Circuit]
-    subscriptions: KeyedTable[SubscriptionRow]
+    inbox_items: KeyedTableAccessor[EventProcessorInboxRow]
+    wakeups: KeyedTableAccessor[TaskWakeupRow]
+    entries: KeyedTableAccessor[EventJournalEntryRow]
+    datasets: KeyedTableAccessor[DatasetRow]
+    versions: KeyedTableAccessor[DatasetVersionRow]
+    reads: KeyedTableAccessor[DatasetReadRow]
+    links: KeyedTableAccessor[WorkflowTopicLinkRow]
+    consumers: KeyedTableAccessor[EventConsumerRow]
+    deliveries: KeyedTableAccessor[EventDeliveryRow]
+    pending_batches: KeyedTableAccessor[PendingEventBatchRow]
+    waits: KeyedTableAccessor[TaskWaitRow]
+    interests: KeyedTableAccessor[TaskWaitTopicRow]
+    inherited_urgencies: KeyedTableAccessor[InheritedUrgencyRow]
+    results: KeyedTableAccessor[ResultCacheEntryRow]
+    cache_stats: KeyedTableAccessor[ResultCacheStatsRow]
+    circuits: KeyedTableAccessor[Circuit]
+    subscriptions: KeyedTableAccessor[EventSubscriptionRow]
 
     if not TYPE_CHECKING:  # Type checkers would otherwise accept any attribute name.
 
-        def __getattr__(self, table: str) -> KeyedTable[Any]:
+        def __getattr__(self, table: str) -> KeyedTableAccessor[Any]:
             """Return the accessor for a table. Accessors are created on demand, because most transactions need none."""
-            return KeyedTable(self._connection, metadata.tables[table])
+            return KeyedTableAccessor(self._connection, metadata.tables[table])
 
     def lock(self) -> int:
         """Lock the event tables against other writers until the commit, and return the event journal's last offset."""
@@ -280,7 +282,7 @@ class EventQueries(Queries):
         timed = {table.name: moment for table, moment in zip(_TIMED_TABLES, moments, strict=True) if moment}
         return timed if first_item_id is None else {inbox_items.name: MIN_DATETIME, **timed}
 
-    def list_inbox_items(self, limit: int) -> tuple[Sequence[InboxItemRow], bool]:
+    def list_inbox_items(self, limit: int) -> tuple[Sequence[EventProcessorInboxRow], bool]:
         """Return the oldest notifications from schedulers to the event processor, and whether that is all of them.
 
         Large items make the page shorter.
@@ -288,16 +290,16 @@ class EventQueries(Queries):
         return self._read_page(inbox_items, 0, limit)
 
     def list_wakeups(
-        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
-    ) -> Sequence[WakeupRow]:
+        self, shards: Collection[int], limit: int, exclude: RunExclusionFilter | None = None
+    ) -> Sequence[TaskWakeupRow]:
         query = build_select_queued(_SELECT_WAKEUPS, wakeups, to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(is_not_excluded(wakeups.c.run, exclude))
-        return self._fetch_all(WakeupRow, query, {"limit": limit})
+        return self._fetch_all(TaskWakeupRow, query, {"limit": limit})
 
     def list_entries(
         self, topic: str, after: int, limit: int, key: str | None = None
-    ) -> tuple[Sequence[JournalEntryRow], bool]:
+    ) -> tuple[Sequence[EventJournalEntryRow], bool]:
         """Return the event journal's entries for a topic after an offset, and whether that is all of them.
 
         Large entries make the page shorter.
@@ -309,7 +311,7 @@ class EventQueries(Queries):
             _build_select_lengths(table, (*equal,)), {**equal, "after": after, "limit": limit}
         ).all()
         fit = max(1, sum(length <= _PAGE_CHARACTERS for length in accumulate(lengths)))
-        rows = KeyedTable[Any](self._connection, table).find(fit, after=after, **equal) if lengths else []
+        rows = KeyedTableAccessor[Any](self._connection, table).find(fit, after=after, **equal) if lengths else []
         return rows, len(rows) == len(lengths) < limit
 
     def get_offset_before(self, topic: str, moment: datetime) -> int:
@@ -336,7 +338,7 @@ class EventQueries(Queries):
                 statement, bound = _build_wake(self._dialect, columns)
                 self._connection.execute(statement, {"now": now, **bound.bind(values)})
 
-    def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, Urgency]:
+    def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, TaskUrgency]:
         """Return the urgency that each of these runs or tasks inherits from the tasks that are waiting for it.
 
         This is the highest urgency of those tasks, including any that their own runs have inherited.
@@ -350,27 +352,31 @@ class EventQueries(Queries):
             waiters.outerjoin(inherited_urgencies, inherited_urgencies.c.recipient == waits.c.root)
         )
         return {
-            row[0]: combine_urgencies(Urgency(*urgency) for urgency in (row[1:4], row[4:]) if urgency[0] is not None)
+            row[0]: combine_urgencies(
+                TaskUrgency(*urgency) for urgency in (row[1:4], row[4:]) if urgency[0] is not None
+            )
             for row in self._connection.execute(query.where(interests.c.topic == INHERITANCE_TOPIC, condition))
         }
 
-    def list_runs_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[TimedRun]:
+    def list_runs_between(
+        self, schedule: str, start: datetime, end: datetime, limit: int
+    ) -> Sequence[RunWithLogicalTime]:
         """Return a workflow's latest top-level runs from `start` up to but not including `end`.
 
         This method, `list_runs_by_id` and `list_latest_runs` also find the recorded outcomes of deleted runs.
         """
         return self._list_runs(schedule, start, end, limit)
 
-    def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[TimedRun]:
+    def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[RunWithLogicalTime]:
         query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_RUN_COLUMNS)
-        found = self._fetch_all(TimedRun, query.where(self._is_in(runs.c.id, ids)))
+        found = self._fetch_all(RunWithLogicalTime, query.where(self._is_in(runs.c.id, ids)))
         if left := {*ids} - {run.run for run in found}:
-            found += self._fetch_all(TimedRun, _SELECT_OUTCOMES.where(self._is_in(run_outcomes.c.run, left)))
+            found += self._fetch_all(RunWithLogicalTime, _SELECT_OUTCOMES.where(self._is_in(run_outcomes.c.run, left)))
         return found
 
     def list_latest_runs(
         self, schedule: str, before: datetime, states: Collection[str], limit: int
-    ) -> Sequence[TimedRun]:
+    ) -> Sequence[RunWithLogicalTime]:
         """Return a workflow's latest runs in the given states. `failed` also matches runs that are being retried."""
         return self._list_runs(schedule, MIN_DATETIME, before, limit, sorted(states))
 
@@ -386,23 +392,25 @@ class EventQueries(Queries):
 
     def _list_runs(
         self, schedule: str, start: datetime, end: datetime, limit: int, states: Sequence[str] = ()
-    ) -> list[TimedRun]:
+    ) -> list[RunWithLogicalTime]:
         project, _, workflow = schedule.partition("/")
         conditions = [runs.c.workflow == workflow, runs.c.project == project, runs.c.parent.is_(None)]
         if states:
             conditions.append(or_(runs.c.state.in_(states), *([_WAS_RESTARTED] if RunState.FAILED in states else [])))
-        found: list[TimedRun] = []
+        found: list[RunWithLogicalTime] = []
         for time, *only in ([runs.c.logical_time], [runs.c.accepted_at, runs.c.logical_time.is_(None)]):
             query = select(time, *_RUN_COLUMNS).where(*conditions, *only, time >= start, time < end)
             query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
-            found += self._fetch_all(TimedRun, query)
+            found += self._fetch_all(RunWithLogicalTime, query)
         # Read the outcomes second, so that a run archived in between is seen twice instead of being missed.
         at = run_outcomes.c
         query = _SELECT_OUTCOMES.where(at.workflow == schedule, at.time >= start, at.time < end)
         query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))
         query = query.order_by(at.time.desc(), build_creation_key(at.run).desc()).limit(limit)
-        found += self._fetch_all(TimedRun, query)
-        return sorted({run.run: run for run in found}.values(), key=TimedRun.get_sort_key, reverse=True)[:limit]
+        found += self._fetch_all(RunWithLogicalTime, query)
+        return sorted({run.run: run for run in found}.values(), key=RunWithLogicalTime.get_sort_key, reverse=True)[
+            :limit
+        ]
 
 
 def _aggregate_urgency(table: Table) -> list[ColumnElement[Any]]:
@@ -416,8 +424,8 @@ def _build_select_lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
 
 
 @lru_cache
-def _build_select_latest(dialect: str) -> tuple[Select[Any], RowsParameter]:
-    bound, inner = RowsParameter(dialect, {"topic": Text(), "partition": Text()}), versions.alias()
+def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    bound, inner = SqlRowListParameter(dialect, {"topic": Text(), "partition": Text()}), versions.alias()
     last = select(inner.c.offset).where(inner.c.topic == bound.table.c.topic)
     # The range condition and this sort order force the planner to use the index on partitions.
     last = last.where(inner.c.partition.between(bound.table.c.partition, bound.table.c.partition))
@@ -426,7 +434,7 @@ def _build_select_latest(dialect: str) -> tuple[Select[Any], RowsParameter]:
 
 
 @lru_cache
-def _build_wake(dialect: str, columns: tuple[str, ...]) -> tuple[Executable, RowsParameter]:
+def _build_wake(dialect: str, columns: tuple[str, ...]) -> tuple[Executable, SqlRowListParameter]:
     condition, bound = build_in_condition(interests, dialect, columns)
     now = bindparam("now", type_=waits.c.due_at.type)
     is_sleeping = (

@@ -10,14 +10,14 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Insert, Row, TextClause, bindparam, delete, func, insert, select, text
 
-from warrener.db.queries.base import Queries, RowsParameter
+from warrener.db.queries.base import BaseQueries, SqlRowListParameter
 from warrener.db.rows.limits import (
+    FairShareUsageRow,
     LimitedTaskCount,
-    LimitHolder,
     LimitHoldRow,
     LimitRow,
-    RetainedLimitRow,
-    ShareUsageRow,
+    RetainedLimitUnitsRow,
+    TaskUsingLimit,
     TokenBucketRow,
 )
 from warrener.db.scheduling_keys import LIMITS_SEPARATOR, decode_scheduling_key, encode_scheduling_key
@@ -33,7 +33,7 @@ from warrener.db.tables import (
     share_usage,
     tasks,
 )
-from warrener.scheduling.limits import LimitAllocation, StartRate
+from warrener.scheduling.limits import LimitAllocation, StartRateLimit
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 _HAS_LIMITS = tasks.c.scheduling_key.contains(LIMITS_SEPARATOR)
@@ -44,7 +44,7 @@ _DELETE_OTHER_ALLOCATIONS = delete(limit_allocations).where(
 _SELECT_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
 
 
-class LimitQueries(Queries):
+class LimitQueries(BaseQueries):
     """Queries for the installation's limits."""
 
     def list_all(self) -> Sequence[LimitRow]:
@@ -90,22 +90,22 @@ class LimitQueries(Queries):
             for key, number in self._connection.execute(query)
         ]
 
-    def list_tasks(self, keys: Collection[SchedulingKey], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
+    def list_tasks(self, keys: Collection[SchedulingKey], limit: int, *, in_flight: bool) -> Sequence[TaskUsingLimit]:
         """Return the first in-flight tasks, or the first ready tasks, that belong to these ready queues."""
         since = tasks.c.dispatched_at if in_flight else tasks.c.ready_at
         order = (since,) if in_flight else map(text, TASK_SORT_COLUMNS)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
         query = query.where(self._is_in(tasks.c.scheduling_key, map(encode_scheduling_key, keys)))
-        return self._fetch_all(LimitHolder, query.order_by(*order).limit(limit))
+        return self._fetch_all(TaskUsingLimit, query.order_by(*order).limit(limit))
 
-    def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitRow]:
+    def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitUnitsRow]:
         """Return the units of concurrency limits that tasks have kept after their attempts ended, oldest first.
 
         `shards` restricts the result to the tasks of those shards.
         """
         conditions = () if shards is None else (retained_limits.c.shard.in_(sorted(shards)),)
         query = select(retained_limits).where(*conditions).order_by(retained_limits.c.at)
-        return self._fetch_all(RetainedLimitRow, query)
+        return self._fetch_all(RetainedLimitUnitsRow, query)
 
     def list_holds(self) -> Sequence[LimitHoldRow]:
         """Return all manual reservations of limit units (holds), oldest first. Schedulers delete expired ones."""
@@ -127,12 +127,12 @@ class LimitQueries(Queries):
 
     def list_share_usage(
         self, since: datetime | None = None, *, exclude_scheduler: str = ""
-    ) -> Sequence[ShareUsageRow]:
+    ) -> Sequence[FairShareUsageRow]:
         """Return the fair-share usage written since the given time, except that of `exclude_scheduler`."""
         query = select(share_usage).where(
             share_usage.c.scheduler != exclude_scheduler, *(() if since is None else (share_usage.c.at >= since,))
         )
-        return self._fetch_all(ShareUsageRow, query)
+        return self._fetch_all(FairShareUsageRow, query)
 
     def purge(self, now: datetime, usage_before: datetime) -> None:
         """Delete full token buckets, and fair-share usage that was last written before `usage_before`."""
@@ -177,11 +177,11 @@ class LimitQueries(Queries):
 
 
 @cache
-def _build_allocation_insert(dialect: str) -> tuple[Insert, RowsParameter]:
+def _build_allocation_insert(dialect: str) -> tuple[Insert, SqlRowListParameter]:
     columns = [*limit_allocations.c]
-    new = RowsParameter(dialect, {column.name: column.type for column in columns})
+    new = SqlRowListParameter(dialect, {column.name: column.type for column in columns})
     return insert(limit_allocations).from_select(columns, select(*new.table.c)), new
 
 
-def _to_start_rate(row: Row[Any]) -> StartRate | None:
-    return StartRate(row.starts, row.per_s, row.burst) if row.starts and row.per_s and row.burst else None
+def _to_start_rate(row: Row[Any]) -> StartRateLimit | None:
+    return StartRateLimit(row.starts, row.per_s, row.burst) if row.starts and row.per_s and row.burst else None

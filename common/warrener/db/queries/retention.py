@@ -10,15 +10,15 @@ from sqlalchemy import Column, ColumnElement, Table, and_, bindparam, delete, ex
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import RunId, RunKey, get_run_shard
+from warrener.core.ids import RunId, RunIdempotencyKey, get_run_shard
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.db.queries.base import Queries, build_in_condition, build_upsert
-from warrener.db.queries.commands import has_pending_command
+from warrener.db.queries.base import BaseQueries, build_in_condition, build_upsert
+from warrener.db.queries.run_commands import has_pending_command
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.db.tables import (
-    Timestamp,
+    TimestampColumnType,
     alerts,
     attempts,
     audit_entries,
@@ -88,7 +88,7 @@ _INACTIVE_VALUES: Mapping[str, Mapping[str, Any]] = {
 """The values that keep a scheduler from acting on the rows of a finished run."""
 
 
-class RetentionQueries(Queries):
+class RunRetentionQueries(BaseQueries):
     """Queries that archive, delete and restore the rows of finished runs."""
 
     def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ArchiveRow]:
@@ -267,7 +267,7 @@ class RetentionQueries(Queries):
             raise InvalidRequestError(
                 f"run {run} is part of run {run_row['parent']}; import it after that run has finished"
             )
-        same = and_(*(runs.c[name] == run_row[name] for name in RunKey._fields))
+        same = and_(*(runs.c[name] == run_row[name] for name in RunIdempotencyKey._fields))
         other = self._connection.scalar(select(runs.c.id).where(same, runs.c.id != run))
         if other is not None:
             raise InvalidRequestError(f"the key {run_row['key']!r} of run {run} is now used by run {other}")
@@ -395,7 +395,7 @@ def _parse_value(column: Column[Any], value: Any) -> Any:
         if not column.nullable and column.autoincrement is not True:
             raise ValueError(f"{column.name} is missing")
         return None
-    if not isinstance(column.type, Timestamp):
+    if not isinstance(column.type, TimestampColumnType):
         expected_type = column.type.python_type
         if not isinstance(value, (int, float) if expected_type is float else expected_type):
             raise TypeError(f"{column.name} is not of type {expected_type.__name__}")

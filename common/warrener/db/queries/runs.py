@@ -34,24 +34,24 @@ from sqlalchemy import (
     update,
 )
 
-from warrener.core.ids import RunId, RunKey, TaskRef, get_creation_key
+from warrener.core.ids import RunId, RunIdempotencyKey, TaskRef, get_creation_key
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
-from warrener.core.sites import SiteLocation
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, WaitType
+from warrener.core.site_location import SiteLocation
+from warrener.core.task_states import IN_FLIGHT_STATES, DeferredWaitType, TaskState
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
-    Queries,
-    RowsParameter,
+    BaseQueries,
+    SqlRowListParameter,
     build_insert,
     build_shard_condition,
     build_text_parameter,
     build_upsert,
     to_shard_tuple,
 )
-from warrener.db.queries.commands import has_pending_command
-from warrener.db.queries.maps import IS_REPLACED
-from warrener.db.rows.runs import AnnotationRow, CodePackageRow, RunExclusion, RunFilter, RunRow
+from warrener.db.queries.map_tasks import IS_REPLACED
+from warrener.db.queries.run_commands import has_pending_command
+from warrener.db.rows.runs import CodePackageRow, RunExclusionFilter, RunFilter, RunRow, RunTagOrNoteRow
 from warrener.db.tables import (
     IS_ACCEPTED,
     IS_CONCURRENT,
@@ -141,7 +141,7 @@ _MAX_DEFINITION_BATCH_BYTES = 8 * 1024 * 1024
 """The maximum total size of the definitions loaded with one batch of accepted runs, not counting the last one."""
 
 
-class RunQueries(Queries):
+class RunQueries(BaseQueries):
     """Queries for runs and workflow definitions."""
 
     def get_definition(self, digest: str) -> str | None:
@@ -152,14 +152,14 @@ class RunQueries(Queries):
         query, bound = _build_select_by_digests(self._dialect)
         return self._fetch_dict(query, bound.bind_values(digests))
 
-    def get_by_keys(self, keys: Collection[RunKey]) -> dict[RunKey, RunRow]:
+    def get_by_keys(self, keys: Collection[RunIdempotencyKey]) -> dict[RunIdempotencyKey, RunRow]:
         """Return the existing runs with these idempotency keys."""
         query, bound = _build_select_by_keys(self._dialect)
         rows = self._fetch_all(_to_run_row, query, bound.bind(keys))
         return {run.run_key: run for run in rows}
 
     def list_accepted(
-        self, shards: Collection[int], limit: int, exclude: RunExclusion | None = None
+        self, shards: Collection[int], limit: int, exclude: RunExclusionFilter | None = None
     ) -> Sequence[tuple[RunRow, str | None]]:
         """Return runs whose tasks have not been created yet, oldest first, each with its definition.
 
@@ -207,7 +207,7 @@ class RunQueries(Queries):
         is_working = (
             tasks.c.state.in_(sorted({TaskState.READY, *IN_FLIGHT_STATES}))
             | ((tasks.c.state == TaskState.WAITING) & (tasks.c.unmet_needs == 0))
-            | tasks.c.wait_type.in_([WaitType.CACHE, WaitType.CALLBACK])
+            | tasks.c.wait_type.in_([DeferredWaitType.CACHE, DeferredWaitType.CALLBACK])
             # The work of a map or a child run is in other rows, so its task counts only while it is being stopped.
             | ((tasks.c.state == TaskState.DEFERRED) & tasks.c.cause.is_not(None))
         )
@@ -275,10 +275,10 @@ class RunQueries(Queries):
             _to_run_row, select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(_CREATED.desc())
         )
 
-    def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
+    def list_annotations(self, run: RunId) -> Sequence[RunTagOrNoteRow]:
         """Return a run's note, followed by its tags."""
         query = select(run_annotations).where(run_annotations.c.run == run)
-        return self._fetch_all(AnnotationRow, query.order_by(run_annotations.c.n))
+        return self._fetch_all(RunTagOrNoteRow, query.order_by(run_annotations.c.n))
 
     def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
         """Scan a bounded number of runs, and return the matches and the `before` cursor for the next search.
@@ -390,13 +390,13 @@ def _build_select_timers(shards: tuple[int, ...]) -> Executable:
 
 
 @lru_cache
-def _build_select_by_ids(dialect: str) -> tuple[Select[Any], RowsParameter]:
+def _build_select_by_ids(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     return select(*_COLUMNS).join(bound.table, runs.c.id == bound.table.c.text), bound
 
 
 @lru_cache
-def _build_select_by_digests(dialect: str) -> tuple[Select[Any], RowsParameter]:
+def _build_select_by_digests(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     query = select(workflows.c.digest, workflows.c.definition).where(
         _get_definition_length(dialect) <= _SHORT_DEFINITION_BYTES
@@ -405,13 +405,13 @@ def _build_select_by_digests(dialect: str) -> tuple[Select[Any], RowsParameter]:
 
 
 @lru_cache
-def _build_select_by_keys(dialect: str) -> tuple[Select[Any], RowsParameter]:
-    bound = RowsParameter(dialect, {name: Text() for name in RunKey._fields})
-    named = and_(*(runs.c[name] == bound.table.c[name] for name in RunKey._fields))
+def _build_select_by_keys(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    bound = SqlRowListParameter(dialect, {name: Text() for name in RunIdempotencyKey._fields})
+    named = and_(*(runs.c[name] == bound.table.c[name] for name in RunIdempotencyKey._fields))
     return select(*_COLUMNS).join(bound.table, named), bound
 
 
-class CodePackageQueries(Queries):
+class CodePackageQueries(BaseQueries):
     """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's."""
 
     def register(self, digest: str, key: str, now: datetime) -> None:

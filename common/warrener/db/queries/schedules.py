@@ -35,8 +35,8 @@ from warrener.core.run_states import RunState
 from warrener.core.timezones import DAY, SECOND
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
-    Queries,
-    RowsParameter,
+    BaseQueries,
+    SqlRowListParameter,
     build_select_queued,
     build_shard_condition,
     build_text_parameter,
@@ -44,14 +44,14 @@ from warrener.db.queries.base import (
     to_shard_tuple,
 )
 from warrener.db.rows.schedules import (
+    ActiveRunLimitSlot,
     BackfillDesiredState,
     BackfillRow,
-    CompactedDay,
-    DeploymentRow,
-    OccurrenceRow,
-    OccurrenceState,
-    OriginSlot,
+    DailyOccurrenceCounts,
+    ScheduleOccurrenceRow,
+    ScheduleOccurrenceState,
     ScheduleRow,
+    WorkflowDeploymentRow,
     build_schedule_name,
 )
 from warrener.db.tables import (
@@ -87,40 +87,42 @@ _SELECT_WAITING = (
 _SELECT_NEWEST_WAITING = _SELECT_WAITING.order_by(None).order_by(occurrences.c.logical_time.desc())
 
 
-class OccurrenceQueries(Queries):
+class ScheduleOccurrenceQueries(BaseQueries):
     """Queries for schedule occurrences, each of which records whether one scheduled time started a run."""
 
-    def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[OccurrenceRow]:
+    def list_waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[ScheduleOccurrenceRow]:
         """Return a schedule's due times that are still waiting to start a run, oldest first unless `newest_first`."""
         query = _SELECT_NEWEST_WAITING if newest_first else _SELECT_WAITING
-        return self._fetch_all(OccurrenceRow, query, {"name": schedule, "limit": limit})
+        return self._fetch_all(ScheduleOccurrenceRow, query, {"name": schedule, "limit": limit})
 
-    def list_history(self, schedule: str, before: datetime, limit: int) -> Sequence[OccurrenceRow]:
+    def list_history(self, schedule: str, before: datetime, limit: int) -> Sequence[ScheduleOccurrenceRow]:
         """Return the latest `limit` occurrences before a time, plus any others that share the last logical time."""
         query = select(occurrences).where(occurrences.c.schedule == schedule, occurrences.c.logical_time < before)
         query = query.order_by(occurrences.c.logical_time.desc(), occurrences.c.at.desc())
-        page = self._fetch_all(OccurrenceRow, query.limit(limit))
+        page = self._fetch_all(ScheduleOccurrenceRow, query.limit(limit))
         if len(page) < limit:
             return page
-        return self._fetch_all(OccurrenceRow, query.where(occurrences.c.logical_time >= page[-1].logical_time))
+        return self._fetch_all(ScheduleOccurrenceRow, query.where(occurrences.c.logical_time >= page[-1].logical_time))
 
-    def list_between(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[OccurrenceRow]:
+    def list_between(
+        self, schedule: str, start: datetime, end: datetime, limit: int
+    ) -> Sequence[ScheduleOccurrenceRow]:
         """Return the first occurrences with a logical time in `[start, end)`, except manually triggered ones."""
         conditions = occurrences.c.schedule == schedule, _IS_NOT_MANUAL
         query = select(occurrences).where(
             *conditions, occurrences.c.logical_time >= start, occurrences.c.logical_time < end
         )
-        return self._fetch_all(OccurrenceRow, query.order_by(occurrences.c.logical_time).limit(limit))
+        return self._fetch_all(ScheduleOccurrenceRow, query.order_by(occurrences.c.logical_time).limit(limit))
 
     def list_compacted_between(
         self, schedule: str, start: datetime, end: datetime, limit: int
-    ) -> dict[datetime, OccurrenceState]:
+    ) -> dict[datetime, ScheduleOccurrenceState]:
         """Return whether each scheduled time in `[start, end)` started a run or was skipped, from the daily summaries.
 
         These summaries replace old occurrences. At most `limit` times are returned. Manually triggered occurrences are
         omitted, and so are times that were never due, such as holidays.
         """
-        at, found = compacted_occurrences.c, dict[datetime, OccurrenceState]()
+        at, found = compacted_occurrences.c, dict[datetime, ScheduleOccurrenceState]()
         days = select(compacted_occurrences).where(
             at.schedule == schedule, at.day >= _truncate_to_day(start.astimezone(UTC)), at.day < end
         )
@@ -131,7 +133,9 @@ class OccurrenceQueries(Queries):
                 if len(found) >= limit:
                     return found
                 if start <= (time := row.day + second * SECOND) < end:
-                    found[time] = OccurrenceState.STARTED if started >> second & 1 else OccurrenceState.SKIPPED
+                    found[time] = (
+                        ScheduleOccurrenceState.STARTED if started >> second & 1 else ScheduleOccurrenceState.SKIPPED
+                    )
         return found
 
     def get_first_scheduled_time(self, schedule: str) -> datetime | None:
@@ -197,34 +201,38 @@ class OccurrenceQueries(Queries):
         query = query.where(*conditions, occurrences.c.logical_time.between(backfill.begins_at, backfill.ends_at))
         return self._fetch_dict(query.group_by(_RUN_STATE))
 
-    def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[CompactedDay]:
+    def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[DailyOccurrenceCounts]:
         """Return a schedule's latest daily summaries, which replace its old occurrences, before the given time."""
         at = compacted_occurrences.c
-        query = select_fields(compacted_occurrences, CompactedDay).where(at.schedule == schedule, at.day < before)
-        return self._fetch_all(CompactedDay, query.order_by(at.day.desc()).limit(limit))
+        query = select_fields(compacted_occurrences, DailyOccurrenceCounts).where(
+            at.schedule == schedule, at.day < before
+        )
+        return self._fetch_all(DailyOccurrenceCounts, query.order_by(at.day.desc()).limit(limit))
 
     def compact(self, before: datetime, limit: int) -> int:
         """Replace schedule occurrences older than `before` with daily summaries, and return how many were replaced.
 
         Only one process may call this method at a time.
         """
-        is_old = (occurrences.c.at < before) & (occurrences.c.state != OccurrenceState.WAITING)
+        is_old = (occurrences.c.at < before) & (occurrences.c.state != ScheduleOccurrenceState.WAITING)
         compacted = 0
         oldest_first = select(occurrences).where(is_old).order_by(occurrences.c.at)
-        for oldest in self._fetch_all(OccurrenceRow, oldest_first.limit(limit // 10 + 1)):
+        for oldest in self._fetch_all(ScheduleOccurrenceRow, oldest_first.limit(limit // 10 + 1)):
             day = _truncate_to_day(oldest.logical_time)
             same_day = (
                 occurrences.c.schedule == oldest.schedule,
                 occurrences.c.logical_time.between(day, day + DAY - DAY.resolution),
             )
             if compacted < limit and (
-                rows := self._fetch_all(OccurrenceRow, select(occurrences).where(*same_day, is_old).limit(limit))
+                rows := self._fetch_all(
+                    ScheduleOccurrenceRow, select(occurrences).where(*same_day, is_old).limit(limit)
+                )
             ):
                 self._compact_day(oldest.schedule, day, rows)
                 compacted += len(rows)
         return compacted
 
-    def _compact_day(self, schedule: str, day: datetime, rows: Sequence[OccurrenceRow]) -> None:
+    def _compact_day(self, schedule: str, day: datetime, rows: Sequence[ScheduleOccurrenceRow]) -> None:
         delete_day = delete(compacted_occurrences).where(
             compacted_occurrences.c.schedule == schedule, compacted_occurrences.c.day == day
         )
@@ -267,12 +275,12 @@ def _decompress_bitmap(seconds: bytes) -> int:
 
 
 _SELECT_REFRESHES = select(schedule_refreshes.c.id, schedule_refreshes.c.schedule)
-_DEPLOYMENT_COLUMN_COUNT = len(DeploymentRow._fields)
+_DEPLOYMENT_COLUMN_COUNT = len(WorkflowDeploymentRow._fields)
 _SCHEDULE_COLUMNS = get_field_names(ScheduleRow)[1:]
 _BACKFILL_COLUMNS = get_field_names(BackfillRow)[1:]
 
 
-class ScheduleQueries(Queries):
+class ScheduleQueries(BaseQueries):
     """Queries for deployed workflows, their schedules and their backfills."""
 
     def list_refreshes(
@@ -307,10 +315,10 @@ class ScheduleQueries(Queries):
         query = _select_schedules(schedules).where(*conditions, deployed.c.digest.is_not(None))
         return self._fetch_all(_to_schedule_row, query.order_by(schedules.c.name).limit(limit))
 
-    def list_versions(self, name: str, limit: int) -> Sequence[DeploymentRow]:
+    def list_versions(self, name: str, limit: int) -> Sequence[WorkflowDeploymentRow]:
         """Return the versions of a deployed workflow, newest first."""
         query = select(deployed).where(deployed.c.schedule == name).order_by(deployed.c.version.desc()).limit(limit)
-        return self._fetch_all(DeploymentRow, query)
+        return self._fetch_all(WorkflowDeploymentRow, query)
 
     def get_rule_at(self, name: str, moment: datetime) -> str | None:
         """Return, as JSON, the rule that determined a deployed workflow's scheduled times at the given moment."""
@@ -321,7 +329,7 @@ class ScheduleQueries(Queries):
         """Block other transactions from changing this schedule until this transaction commits."""
         self._connection.execute(select(schedules.c.name).where(schedules.c.name == name).with_for_update())
 
-    def deploy(self, version: DeploymentRow, shard: int) -> None:
+    def deploy(self, version: WorkflowDeploymentRow, shard: int) -> None:
         """Store a new version and make it the current one.
 
         Raises:
@@ -355,7 +363,7 @@ class ScheduleQueries(Queries):
             found.setdefault((build_schedule_name(project, workflow), origin), []).append(run)
         return found
 
-    def list_origin_slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
+    def list_origin_slots(self, names: Collection[str]) -> Sequence[ActiveRunLimitSlot]:
         """Return the runs that use, or wait for, a place under the run limit of a schedule, backfill or trigger.
 
         All runs of these deployed workflows are read from one snapshot. A run that has just been given a place can
@@ -364,7 +372,8 @@ class ScheduleQueries(Queries):
         query, bound = _build_select_slots(self._dialect)
         rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
         found = [
-            OriginSlot(run, build_schedule_name(project, workflow), *rest) for run, project, workflow, *rest in rows
+            ActiveRunLimitSlot(run, build_schedule_name(project, workflow), *rest)
+            for run, project, workflow, *rest in rows
         ]
         requested = set(names)
         return [slot for slot in found if slot.schedule in requested]
@@ -398,11 +407,11 @@ def _get_values(row: object, names: Iterable[str]) -> dict[str, Any]:
 
 
 def _to_schedule_row(*values: Any) -> ScheduleRow:
-    return ScheduleRow(DeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
+    return ScheduleRow(WorkflowDeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
 
 
 def _to_backfill_row(*values: Any) -> BackfillRow:
-    return BackfillRow(DeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
+    return BackfillRow(WorkflowDeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
 
 
 def _is_version(name: ColumnElement[str], version: ColumnElement[int]) -> ColumnElement[bool]:
@@ -437,20 +446,20 @@ def _is_not_owned_by(owners: Sequence[str]) -> ColumnElement[bool]:
 
 
 @lru_cache
-def _build_select_by_names(dialect: str) -> tuple[Select[Any], RowsParameter]:
+def _build_select_by_names(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     return _select_schedules(bound.table.join(schedules, schedules.c.name == bound.table.c.text)), bound
 
 
 @lru_cache
-def _build_select_open_backfills(dialect: str) -> tuple[Select[Any], RowsParameter]:
+def _build_select_open_backfills(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     query = _select_backfills(bound.table.join(backfills, backfills.c.schedule == bound.table.c.text))
     return query.where(backfills.c.finished_at.is_(None)).order_by(backfills.c.at, backfills.c.id), bound
 
 
 @lru_cache
-def _build_select_slots(dialect: str) -> tuple[Executable, RowsParameter]:
+def _build_select_slots(dialect: str) -> tuple[Executable, SqlRowListParameter]:
     active, bound = _build_select_active_runs(dialect)
     more = runs.c.waits_for, runs.c.queue_priority
     # There are few `admit` commands and few child runs with an origin, so they are read for all workflows.
@@ -460,8 +469,8 @@ def _build_select_slots(dialect: str) -> tuple[Executable, RowsParameter]:
 
 
 @lru_cache
-def _build_select_active_runs(dialect: str) -> tuple[Select[Any], RowsParameter]:
-    bound = RowsParameter(dialect, {"project": Text(), "workflow": Text()})
+def _build_select_active_runs(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    bound = SqlRowListParameter(dialect, {"project": Text(), "workflow": Text()})
     named = (runs.c.project == bound.table.c.project) & (runs.c.workflow == bound.table.c.workflow)
     query = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.origin)
     return query.select_from(bound.table.join(runs, named)).where(HOLDS_ORIGIN_SLOT, runs.c.parent.is_(None)), bound

@@ -8,8 +8,8 @@ from datetime import datetime
 from sqlalchemy import bindparam, delete, insert, select, update
 
 from warrener.core.errors import FencedError
-from warrener.db.queries.base import Queries
-from warrener.db.rows.shards import SchedulerRow, ShardRow
+from warrener.db.queries.base import BaseQueries
+from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener.db.tables import schedulers, shards
 
 # Each scheduler runs these statements every second, so they are built only once.
@@ -30,16 +30,16 @@ _RECORD_HEARTBEAT = (
 )
 
 
-class ShardQueries(Queries):
+class ShardLeaseQueries(BaseQueries):
     """Queries that acquire, renew and release shard leases.
 
     Acquiring and renewing a lease are conditional on previously read values, so host clocks are never compared.
     """
 
-    def list_all(self) -> Sequence[ShardRow]:
-        return self._fetch_all(ShardRow, _SELECT_SHARDS)
+    def list_all(self) -> Sequence[ShardLeaseRow]:
+        return self._fetch_all(ShardLeaseRow, _SELECT_SHARDS)
 
-    def acquire(self, seen: Iterable[ShardRow], leader: str) -> dict[int, int]:
+    def acquire(self, seen: Iterable[ShardLeaseRow], leader: str) -> dict[int, int]:
         """Make `leader` the leader of the shards whose rows are unchanged since `seen`, and return their new epochs."""
         seen_by_shard = {row.shard: row for row in seen}
         self._connection.execute(
@@ -83,22 +83,22 @@ class ShardQueries(Queries):
             raise FencedError(f"another scheduler has taken over shards {', '.join(map(str, lost))}")
 
 
-class SchedulerQueries(Queries):
+class SchedulerHeartbeatQueries(BaseQueries):
     """Queries for the running schedulers, among which the shards are distributed.
 
     As with shards, a `heartbeat` counter that stops increasing marks a dead scheduler, so host clocks are never
     compared.
     """
 
-    def list_all(self) -> Sequence[SchedulerRow]:
-        return self._fetch_all(SchedulerRow, _SELECT_SCHEDULERS)
+    def list_all(self) -> Sequence[SchedulerHeartbeatRow]:
+        return self._fetch_all(SchedulerHeartbeatRow, _SELECT_SCHEDULERS)
 
     def record_heartbeat(self, name: str, instance_id: str) -> None:
         """Register a scheduler, or increment its `heartbeat` if it is already registered."""
         if not self._connection.execute(_RECORD_HEARTBEAT, {"scheduler": name, "instance_id": instance_id}).rowcount:
             self._connection.execute(insert(schedulers), {"name": name, "instance_id": instance_id, "heartbeat": 1})
 
-    def delete_stale(self, seen: Iterable[SchedulerRow]) -> None:
+    def delete_stale(self, seen: Iterable[SchedulerHeartbeatRow]) -> None:
         """Delete the schedulers whose `heartbeat` has not changed since the `seen` rows were read."""
         for row in sorted(seen, key=lambda row: row.name):
             self._connection.execute(

@@ -8,27 +8,29 @@ from datetime import datetime
 
 from sqlalchemy import select
 
-from warrener.db.queries.base import Queries
-from warrener.db.rows.suspensions import SuspensionRow, Suspensions
+from warrener.db.queries.base import BaseQueries
+from warrener.db.rows.suspensions import PauseOrDrainRow, PausesAndDrains
 from warrener.db.tables import suspensions
 
 # Schedulers poll with this query, so it is built once.
 _SELECT_ALL = select(suspensions).order_by(suspensions.c.scope, suspensions.c.name)
 
 
-class SuspensionQueries(Queries):
+class PauseOrDrainQueries(BaseQueries):
     """Queries for suspensions, which are operators' drains of workers and pauses of tasks."""
 
-    def list_all(self) -> Sequence[SuspensionRow]:
+    def list_all(self) -> Sequence[PauseOrDrainRow]:
         """Return all suspensions, including those that have ended, sorted by scope and name."""
-        return self._fetch_all(SuspensionRow, _SELECT_ALL)
+        return self._fetch_all(PauseOrDrainRow, _SELECT_ALL)
 
-    def load(self, now: datetime) -> Suspensions:
+    def load(self, now: datetime) -> PausesAndDrains:
         """Return the suspensions that are active or planned at this time."""
         rows = self.list_all()
-        return Suspensions((row for row in rows if row.is_active(now)), (row for row in rows if row.is_planned(now)))
+        return PausesAndDrains(
+            (row for row in rows if row.is_active(now)), (row for row in rows if row.is_planned(now))
+        )
 
-    def set(self, row: SuspensionRow) -> None:
+    def set(self, row: PauseOrDrainRow) -> None:
         """Store a suspension, replacing any earlier one with the same scope and name."""
         self._upsert(suspensions, [asdict(row)])
 

@@ -26,31 +26,31 @@ from sqlalchemy import (
 )
 
 from warrener.core.ids import RunId, TaskRef, WorkerName
-from warrener.core.kinds import MAP_GROUP_SUFFIX
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState, WaitType
+from warrener.core.task_kinds import MAP_GROUP_SUFFIX
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.db.queries import ready_queues
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
+    BaseQueries,
     Parameters,
-    Queries,
-    RowsParameter,
+    SqlRowListParameter,
     build_shard_condition,
     build_task_refs_parameter,
     build_text_parameter,
     to_shard_tuple,
 )
-from warrener.db.queries.maps import IS_REPLACED
-from warrener.db.rows.runs import RunExclusion
+from warrener.db.queries.map_tasks import IS_REPLACED
+from warrener.db.rows.runs import RunExclusionFilter
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
     URGENCY_ADAPTER,
-    AttemptRow,
-    ChangeCursor,
-    RunTimeRow,
+    AttemptUsageRow,
+    EndedAttemptRow,
+    TaskChangeCursor,
+    TaskDurationRow,
     TaskFilter,
     TaskRow,
     TaskStateCount,
-    UsageRow,
 )
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.db.tables import (
@@ -127,7 +127,7 @@ Long ones that were set with a correct clock are left unchanged.
 """
 
 
-class TaskQueries(Queries):
+class TaskQueries(BaseQueries):
     """Queries for tasks and their dependencies.
 
     A row that cannot be parsed, for example because of an unknown state, is omitted from the result and recorded in
@@ -222,7 +222,7 @@ class TaskQueries(Queries):
         matching = [entry for entry in combinations if any(group in groups for group in _parse_groups(entry))]
         return self._is_in(tasks.c.groups, matching)
 
-    def get_change_cursor(self, run: RunId) -> ChangeCursor:
+    def get_change_cursor(self, run: RunId) -> TaskChangeCursor:
         subqueries = (
             select(func.max(tasks.c.changed)).where(tasks.c.run == run),
             select(func.count()).where(tasks.c.run == run, tasks.c.parent.is_not(None), IS_REPLACED),
@@ -230,7 +230,7 @@ class TaskQueries(Queries):
             select(runs.c.restored_at).where(runs.c.id == run),
         )
         number, *era = self._connection.execute(select(*(subquery.scalar_subquery() for subquery in subqueries))).one()
-        return ChangeCursor(number or 0, " ".join(map(str, (run, *era))))
+        return TaskChangeCursor(number or 0, " ".join(map(str, (run, *era))))
 
     def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
         """Return a run's tasks that are neither finished nor being cancelled, optionally only those in `numbers`."""
@@ -387,7 +387,7 @@ class TaskQueries(Queries):
         return set(map(decode_scheduling_key, self._connection.scalars(statement, bound)))
 
     def list_due(
-        self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusion | None = None
+        self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusionFilter | None = None
     ) -> Sequence[TaskRow]:
         """Return the tasks whose `due_at` has passed, earliest first."""
         query = _build_select_due(to_shard_tuple(shards))
@@ -406,18 +406,18 @@ class TaskQueries(Queries):
             for statement in (_CORRECT_READY_TIMES, _CORRECT_RETRY_TIMES)
         )
 
-    def list_attempts(self, ref: TaskRef) -> Sequence[AttemptRow]:
+    def list_attempts(self, ref: TaskRef) -> Sequence[EndedAttemptRow]:
         query = select(attempts).where(attempts.c.run == ref.run, attempts.c.n == ref.n)
-        return self._fetch_all(AttemptRow, query.order_by(attempts.c.attempt))
+        return self._fetch_all(EndedAttemptRow, query.order_by(attempts.c.attempt))
 
-    def list_usage(self, refs: Collection[TaskRef]) -> Sequence[UsageRow]:
+    def list_usage(self, refs: Collection[TaskRef]) -> Sequence[AttemptUsageRow]:
         """Return the recorded usage and progress of these tasks' attempts, sorted by run, task and attempt."""
         if not refs:
             return []
         bound = build_task_refs_parameter(self._dialect)
         key = bound.table.c
         query = select(usage).join(bound.table, and_(usage.c.run == key.run, usage.c.n == key.n))
-        return self._fetch_all(UsageRow, query.order_by(*usage.primary_key), bound.bind(refs))
+        return self._fetch_all(AttemptUsageRow, query.order_by(*usage.primary_key), bound.bind(refs))
 
     def _select(self, query: Executable, parameters: Parameters = None) -> Sequence[TaskRow]:
         return self._parse_rows(self._connection.execute(query, parameters))
@@ -454,14 +454,14 @@ def _parse_groups(groups: str) -> Sequence[str]:
 
 
 @lru_cache  # Building the statement takes longer than running it.
-def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], RowsParameter]:
+def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
     return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
 
 
 @lru_cache
-def _build_select_successors(dialect: str) -> tuple[Select[Any], RowsParameter]:
+def _build_select_successors(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_task_refs_parameter(dialect)
     query = (
         select(needs.c.upstream, needs.c.condition, *_COLUMNS)
@@ -492,13 +492,13 @@ def _to_task_row(row: Sequence[Any]) -> TaskRow:
     task.policy = parse_policy(task.policy)
     task.wait_state = INITIAL_WAIT_STATE if task.wait_state is None else parse_wait_state(task.wait_state)
     if task.wait_type is not None:
-        task.wait_type = WaitType(task.wait_type)
+        task.wait_type = DeferredWaitType(task.wait_type)
     if task.base_urgency is not None:
         task.base_urgency = URGENCY_ADAPTER.validate_json(task.base_urgency)
     return cast("TaskRow", task)
 
 
-class RunTimeQueries(Queries):
+class TaskDurationQueries(BaseQueries):
     """Queries for the average run times of tasks.
 
     The averages only affect the order in which tasks start, so concurrent writers may simply overwrite each other.
@@ -519,7 +519,7 @@ class RunTimeQueries(Queries):
             found[workflow][task] = mean_s
         return found if len(rows) <= limit else {}
 
-    def save(self, rows: Sequence[RunTimeRow]) -> None:
+    def save(self, rows: Sequence[TaskDurationRow]) -> None:
         """Insert or replace average run times. Each task may appear at most once in `rows`."""
         # All schedulers must lock rows in the same order.
         self._upsert(run_times, [asdict(row) for row in sorted(rows, key=lambda row: (row.workflow, row.task))])

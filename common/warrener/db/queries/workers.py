@@ -11,8 +11,8 @@ from typing import Any
 import structlog
 from sqlalchemy import ColumnElement, Row, select
 
-from warrener.core.kinds import TaskKind
-from warrener.db.queries.base import Queries
+from warrener.core.task_kinds import TaskKind
+from warrener.db.queries.base import BaseQueries
 from warrener.db.rows.workers import WORKER_RETENTION, WorkerCrashRow, WorkerRow
 from warrener.db.tables import quarantines, tasks, worker_crashes, workers
 from warrener.messages.heartbeats import HostAttributes
@@ -25,7 +25,7 @@ _JSON_COLUMNS = ("apps", "dedicated", "standby_hosts", "cached")
 _SELECT_QUARANTINES = select(quarantines).order_by(quarantines.c.host)
 
 
-class WorkerQueries(Queries):
+class WorkerQueries(BaseQueries):
     """Queries for workers, their crashes, and the quarantines of their hosts."""
 
     def list_recent(self, now: datetime) -> list[WorkerRow]:

@@ -24,7 +24,7 @@ INHERITANCE_TOPIC = "inheritance"
 """
 
 
-class InboxItemType(StrEnum):
+class EventProcessorInboxType(StrEnum):
     """The types of items in the event processor's inbox."""
 
     WAIT = "wait"  # A task has started to wait.
@@ -41,7 +41,7 @@ class InboxItemType(StrEnum):
     PROBE = "probe"  # A scheduler wants to probe a circuit breaker's target.
 
 
-class WakeReason(StrEnum):
+class TaskWakeReason(StrEnum):
     """The reason why a waiting task is woken."""
 
     MET = "met"
@@ -55,7 +55,7 @@ class WakeReason(StrEnum):
     UPSTREAM_FAILED = "upstream_failed"
 
 
-class InboxItemRow(NamedTuple):
+class EventProcessorInboxRow(NamedTuple):
     """A notification from a scheduler tick to the event processor."""
 
     id: int
@@ -65,7 +65,7 @@ class InboxItemRow(NamedTuple):
     at: datetime
 
 
-class WakeupRow(NamedTuple):
+class TaskWakeupRow(NamedTuple):
     """A notification from the event processor to a task's scheduler that what the task waited for has ended.
 
     `ticket` identifies the wait, and `value` is JSON.
@@ -81,7 +81,7 @@ class WakeupRow(NamedTuple):
     value: str
 
 
-class JournalEntryRow(NamedTuple):
+class EventJournalEntryRow(NamedTuple):
     """An entry in the event journal.
 
     A subscription's entry holds several events, one per line, and has the offset of the last one.
@@ -144,7 +144,7 @@ class DatasetReadRow(NamedTuple):
     since: int
 
 
-class TopicLinkRow(NamedTuple):
+class WorkflowTopicLinkRow(NamedTuple):
     """The relation of a deployed workflow or an event source to a topic.
 
     `role` is `consumes`, `produces`, `awaits`, or `fresh` if the workflow or source keeps the topic up to date.
@@ -156,7 +156,7 @@ class TopicLinkRow(NamedTuple):
     since: int
 
 
-class ConsumerRow(NamedTuple):
+class EventConsumerRow(NamedTuple):
     """A trigger or an event source, with the journal offset up to which it has processed entries.
 
     `rule`, `counts` and `recent` are JSON.
@@ -178,7 +178,7 @@ class ConsumerRow(NamedTuple):
     """Whether the consumer is blocked by something that may last. `blocked` describes it, but only for people."""
 
 
-class DeliveryOutcome(StrEnum):
+class EventDeliveryOutcome(StrEnum):
     """The result of delivering a journal entry to a consumer."""
 
     TAKEN = "accepted"
@@ -193,7 +193,7 @@ class DeliveryOutcome(StrEnum):
     REPLAYED = "replayed"
 
 
-class DeliveryRow(NamedTuple):
+class EventDeliveryRow(NamedTuple):
     """The delivery of one journal entry to a consumer. `key` detects duplicates, and `at` is the entry's time."""
 
     consumer: str
@@ -205,7 +205,7 @@ class DeliveryRow(NamedTuple):
     run: RunId | None = None
 
 
-class PendingBatchRow(NamedTuple):
+class PendingEventBatchRow(NamedTuple):
     """Events that a trigger or an event source is collecting, in order to handle them as one batch.
 
     `offsets` is a JSON list of their journal offsets, and `size` is the total length of their bodies.
@@ -223,11 +223,11 @@ class PendingBatchRow(NamedTuple):
     """Whether the entries are waiting for the other data sets of their trigger to be announced."""
 
 
-class WaitRow(NamedTuple):
+class TaskWaitRow(NamedTuple):
     """The conditions that a task is waiting for.
 
     `name` has the form `RUN/N/TYPE`. `conditions`, `progress` and `interests` are JSON lists. The first two are read
-    with `warrener.events.conditions.load_conditions`.
+    with `warrener.events.wait_conditions.load_conditions`.
     """
 
     name: str
@@ -255,7 +255,7 @@ class WaitRow(NamedTuple):
         return self.progress != "[]"
 
 
-class WaitInterestRow(NamedTuple):
+class TaskWaitTopicRow(NamedTuple):
     """Records that a waiting task must be checked again whenever an event arrives for this topic and key."""
 
     topic: str
@@ -272,7 +272,7 @@ class InheritedUrgencyRow(NamedTuple):
     path_s: float
 
 
-class CacheEntryRow(NamedTuple):
+class ResultCacheEntryRow(NamedTuple):
     """An entry in the result cache, which names the task that has computed or is computing the result.
 
     `output` is set once the result is computed, and is valid until `due_at`.
@@ -295,7 +295,7 @@ class CacheEntryRow(NamedTuple):
     """The attempt that computed the result. A rerun of the task may overwrite its files with those for another key."""
 
 
-class CacheStatsRow(NamedTuple):
+class ResultCacheStatsRow(NamedTuple):
     """The counters of a project's result cache. `lookups` is the sum of `hits`, `waited` and `executed`."""
 
     project: str
@@ -308,7 +308,7 @@ class CacheStatsRow(NamedTuple):
     gone: int = 0
 
 
-class SubscriptionRow(NamedTuple):
+class EventSubscriptionRow(NamedTuple):
     """An event subscription.
 
     The gateway `holder` has pushed its events up to `offset`. Events up to the offset `dropped` have been discarded.
@@ -325,7 +325,7 @@ class SubscriptionRow(NamedTuple):
     message: str = ""
 
 
-class TimedRun(NamedTuple):
+class RunWithLogicalTime(NamedTuple):
     """A run with its logical time or, if it has none, the time at which it was accepted."""
 
     time: datetime

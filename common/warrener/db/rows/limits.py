@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.core.task_queues import TaskQueue
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, StartRate, get_limit_maximum, parse_limit_uses
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, StartRateLimit, get_limit_maximum, parse_limit_uses
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 
@@ -23,10 +23,10 @@ class LimitRow:
     by: str
     reason: str
     at: datetime
-    rate: StartRate | None = None
+    rate: StartRateLimit | None = None
 
 
-class RetainedLimitRow(NamedTuple):
+class RetainedLimitUnitsRow(NamedTuple):
     """Units of a limit that a task keeps after its attempt has ended."""
 
     run: RunId
@@ -58,7 +58,7 @@ class TokenBucketRow(NamedTuple):
     full_at: datetime
 
 
-class ShareUsageRow(NamedTuple):
+class FairShareUsageRow(NamedTuple):
     """An owner's or project's recent usage of a task queue, in slot-seconds, for fair-share scheduling.
 
     The usage decays over time, and `slot_s` is its value at the time `at`. Each scheduler has its own rows, so that
@@ -80,7 +80,7 @@ class LimitedTaskCount(NamedTuple):
     tasks: int
 
 
-class LimitHolder(NamedTuple):
+class TaskUsingLimit(NamedTuple):
     """A task that has held a limit, or has waited for it, since the given time."""
 
     run: RunId
@@ -97,7 +97,9 @@ def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> d
     return maximums
 
 
-def compute_limit_usage(in_flight: Iterable[LimitedTaskCount], retained: Iterable[RetainedLimitRow]) -> Counter[str]:
+def compute_limit_usage(
+    in_flight: Iterable[LimitedTaskCount], retained: Iterable[RetainedLimitUnitsRow]
+) -> Counter[str]:
     """Return the units of each limit that are used by in-flight attempts or retained by tasks."""
     used: Counter[str] = Counter()
     for count in in_flight:

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Literal, NamedTuple
 
-from warrener.core.ids import DEFAULT_PROJECT, RunId, RunKey, TaskRef
+from warrener.core.ids import DEFAULT_PROJECT, RunId, RunIdempotencyKey, TaskRef
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.db.rows.schedules import build_schedule_name
 
 
@@ -111,9 +111,9 @@ class RunRow:
     """Whether the run's definition, parameters or priority have changed since the row was read."""
 
     @property
-    def run_key(self) -> RunKey:
+    def run_key(self) -> RunIdempotencyKey:
         """The run's idempotency key, qualified by its owner and project."""
-        return RunKey(self.owner, self.key, self.project)
+        return RunIdempotencyKey(self.owner, self.key, self.project)
 
     @property
     def location(self) -> SiteLocation | None:
@@ -156,7 +156,7 @@ class RunRow:
 
 
 @dataclass(frozen=True, slots=True)
-class DefinitionRow:
+class WorkflowDefinitionRow:
     """A stored workflow definition, as JSON text that is identified by its digest."""
 
     digest: str
@@ -185,7 +185,7 @@ class CodePackageRow:
         return hmac.new(self.key.encode(), f"{self.digest} {until_s}".encode(), "sha256").hexdigest()[:32]
 
 
-class AnnotationRow(NamedTuple):
+class RunTagOrNoteRow(NamedTuple):
     """The note of a run if `n` is 0, and otherwise one of its tags."""
 
     run: RunId
@@ -193,13 +193,13 @@ class AnnotationRow(NamedTuple):
     text: str
 
 
-def build_annotations(run: RunId, tags: Iterable[str], note: str) -> list[AnnotationRow]:
+def build_annotations(run: RunId, tags: Iterable[str], note: str) -> list[RunTagOrNoteRow]:
     """Return the rows for a run's note and tags, without duplicate tags."""
-    notes = [AnnotationRow(run, 0, note)] if note else []
-    return notes + [AnnotationRow(run, n, tag) for n, tag in enumerate(dict.fromkeys(tags), start=1)]
+    notes = [RunTagOrNoteRow(run, 0, note)] if note else []
+    return notes + [RunTagOrNoteRow(run, n, tag) for n, tag in enumerate(dict.fromkeys(tags), start=1)]
 
 
-class RunExclusion(NamedTuple):
+class RunExclusionFilter(NamedTuple):
     """The owners and workflow names whose rows a query skips."""
 
     owners: Sequence[str] = ()

@@ -15,7 +15,7 @@ from enum import StrEnum
 from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
-from warrener.core.ids import RunId, RunKey, choose_shard
+from warrener.core.ids import RunId, RunIdempotencyKey, choose_shard
 from warrener.core.timezones import SECOND, TZ_VERSION
 
 COMPACT_AFTER = timedelta(days=90)
@@ -34,10 +34,10 @@ def build_schedule_name(project: str, workflow: str) -> str:
 
 def get_schedule_shard(schedule: str, shards: int) -> int:
     """Return the shard that a schedule belongs to."""
-    return choose_shard(RunKey("", schedule), shards)
+    return choose_shard(RunIdempotencyKey("", schedule), shards)
 
 
-class DeploymentRow(NamedTuple):
+class WorkflowDeploymentRow(NamedTuple):
     """An immutable version of a deployed workflow. Versions are numbered from 1.
 
     A version without a `digest` removes the workflow. `rule` is the schedule as JSON, if there is one. `since` is the
@@ -66,7 +66,7 @@ class DeploymentRow(NamedTuple):
 class ScheduleRow:
     """The newest version of a deployed workflow, and the progress of its schedule."""
 
-    deployed: DeploymentRow
+    deployed: WorkflowDeploymentRow
     name: str
     shard: int
     cursor: datetime
@@ -82,7 +82,7 @@ class ScheduleRow:
     pause_reason: str = ""
 
 
-class OccurrenceState(StrEnum):
+class ScheduleOccurrenceState(StrEnum):
     """The state of an occurrence. All states except `waiting` are final."""
 
     WAITING = "waiting"
@@ -90,7 +90,7 @@ class OccurrenceState(StrEnum):
     SKIPPED = "skipped"
 
 
-class OccurrenceRow(NamedTuple):
+class ScheduleOccurrenceRow(NamedTuple):
     """The record of one scheduled time of a workflow: whether it is waiting, started a run, or was skipped.
 
     `offset_s` is the UTC offset of the schedule's time zone, according to version `tz` of the time zone database.
@@ -105,7 +105,7 @@ class OccurrenceRow(NamedTuple):
     tz: str
     version: int
     at: datetime
-    state: str = OccurrenceState.WAITING
+    state: str = ScheduleOccurrenceState.WAITING
     reason: str | None = None
     detail: str | None = None
     run: RunId | None = None
@@ -116,22 +116,22 @@ class OccurrenceRow(NamedTuple):
 
 
 def new_occurrence(
-    deployed: DeploymentRow,
+    deployed: WorkflowDeploymentRow,
     logical_time: datetime,
     zone: ZoneInfo,
     now: datetime,
     *,
     origin_type: OriginType = "schedule",
     origin: str = SCHEDULE_ORIGIN,
-) -> OccurrenceRow:
+) -> ScheduleOccurrenceRow:
     """Create the record of one scheduled time of a workflow, in the state `waiting`."""
     offset = logical_time.astimezone(zone).utcoffset() or timedelta()
-    return OccurrenceRow(
+    return ScheduleOccurrenceRow(
         deployed.schedule, logical_time, origin, origin_type, offset // SECOND, TZ_VERSION, deployed.version, now
     )
 
 
-class CompactedDay(NamedTuple):
+class DailyOccurrenceCounts(NamedTuple):
     """A summary that replaces one UTC day of a schedule's history: how many times started a run or were skipped."""
 
     day: datetime
@@ -143,7 +143,7 @@ class CompactedDay(NamedTuple):
 class BackfillRow:
     """A backfill, which runs one version of a workflow for the logical times in `[begins_at, ends_at)`."""
 
-    deployed: DeploymentRow
+    deployed: WorkflowDeploymentRow
     id: str
     begins_at: datetime
     ends_at: datetime
@@ -165,7 +165,7 @@ class BackfillRow:
     """Whether only failed logical times are run. If so, `existing` counts all logical times that are skipped."""
 
 
-class OriginSlot(NamedTuple):
+class ActiveRunLimitSlot(NamedTuple):
     """A run that counts against the limit on active runs of its schedule, backfill or trigger, or waits to do so.
 
     `is_granted` is true if an `admit` command has given the run a slot that it has not taken yet.

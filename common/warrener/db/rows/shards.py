@@ -7,7 +7,7 @@ from datetime import datetime
 
 
 @dataclass(frozen=True, slots=True)
-class ShardRow:
+class ShardLeaseRow:
     """A shard and its lease. `leader` is the name of the leading scheduler, if there is one.
 
     The leader increments `heartbeat` for as long as it is alive. `at` is the time on the leader's clock at the last
@@ -22,7 +22,7 @@ class ShardRow:
 
 
 @dataclass(frozen=True, slots=True)
-class SchedulerRow:
+class SchedulerHeartbeatRow:
     """A registered scheduler. Its `heartbeat` counter increases for as long as it is alive."""
 
     name: str

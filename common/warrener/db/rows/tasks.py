@@ -11,19 +11,26 @@ from pydantic import TypeAdapter
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
 from warrener.core.json_utils import parse_json_object
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import COUNTS_AS_FAILED
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, TaskFlag, TaskState, Transition, WaitType
-from warrener.scheduling.ordering import TaskSortKey, Urgency
+from warrener.core.task_states import (
+    AWAITED_RUN_FAILED,
+    IN_FLIGHT_STATES,
+    DeferredWaitType,
+    TaskFlag,
+    TaskState,
+    TaskTransition,
+)
+from warrener.scheduling.ordering import TaskSortKey, TaskUrgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, WaitState
+from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
 DependencyEdge = tuple[RunId, int, int, str | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
-URGENCY_ADAPTER = TypeAdapter(Urgency)
+URGENCY_ADAPTER = TypeAdapter(TaskUrgency)
 
 
 @dataclass(slots=True, eq=False)
@@ -71,9 +78,9 @@ class TaskRow:
     owner: str = ""
     first_attempt: int | None = None
     flags: TaskFlag = TaskFlag.NONE
-    base_urgency: Urgency | None = None
-    wait_type: WaitType | None = None
-    wait_state: WaitState = INITIAL_WAIT_STATE
+    base_urgency: TaskUrgency | None = None
+    wait_type: DeferredWaitType | None = None
+    wait_state: TaskWaitState = INITIAL_WAIT_STATE
     child_run: RunId | None = None
     message: str | None = None
     output: str | None = None
@@ -97,9 +104,9 @@ class TaskRow:
         return self.scheduling_key.site
 
     @property
-    def own_urgency(self) -> Urgency:
+    def own_urgency(self) -> TaskUrgency:
         """The task's priority, deadline and critical path, without any urgency that it has inherited."""
-        return self.base_urgency or Urgency(self.priority, self.deadline_at, -self.minus_path_s)
+        return self.base_urgency or TaskUrgency(self.priority, self.deadline_at, -self.minus_path_s)
 
     @property
     def base_urgency_text(self) -> str | None:
@@ -170,7 +177,7 @@ LARGE_COLUMNS = ("message", "output")
 
 
 @dataclass(slots=True)
-class TaskChange:
+class ConditionalTaskUpdate:
     """An update of a task, which applies only if the stored row still has the state `old_state` and `old_attempt`.
 
     `spec_changed` is true if the task spec has changed too, and `key_changed` is true if the scheduling key
@@ -185,7 +192,7 @@ class TaskChange:
 
 
 @dataclass(frozen=True, slots=True)
-class AttemptRow:
+class EndedAttemptRow:
     """An attempt that ended without finishing its task, because the task was requeued or will be retried."""
 
     run: RunId
@@ -203,19 +210,19 @@ class AttemptRow:
     """Whether the attempt found its target down while the target was already known to be down for all tasks."""
 
 
-def list_failed_tries(row: TaskRow, attempts: Sequence[AttemptRow]) -> Sequence[FailureNames]:
+def list_failed_tries(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> Sequence[FailureNames]:
     """Return the causes of a task's failed tries since it first became ready or a user last retried it."""
     failed = [
         get_failure_names(attempt.cause or "", attempt.exit_code)
         for attempt in attempts
-        if attempt.transition == Transition.RETRY
+        if attempt.transition == TaskTransition.RETRY
     ]
     return failed[-row.tries :] if row.tries else ()
 
 
 @dataclass(frozen=True, slots=True)
-class UsageRow:
-    """An attempt's resource usage and progress, as JSON from `warrener.messages.usage`. Few attempts have a row."""
+class AttemptUsageRow:
+    """An attempt's resource usage and progress, as the JSON that the worker sent. Few attempts have a row."""
 
     run: RunId
     n: int
@@ -249,7 +256,7 @@ class TaskStateCount:
 
 
 @dataclass(frozen=True, slots=True)
-class ChangeCursor:
+class TaskChangeCursor:
     """A cursor for polling a run's tasks. `number` is the highest change number among them.
 
     `era` changes after events that change numbers cannot express: map items were replaced, or the run was restored from
@@ -261,7 +268,7 @@ class ChangeCursor:
 
 
 @dataclass(frozen=True, slots=True)
-class RunTimeRow:
+class TaskDurationRow:
     """The average run time of a workflow's task, as of the time `at`. All versions of a workflow share it."""
 
     workflow: str

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue, get_kind_queues
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
 

@@ -41,12 +41,12 @@ from warrener.membership.serf.agent_config import (
     find_free_port,
     render_config_file,
 )
-from warrener.membership.serf.agent_dir import AgentDirectory
+from warrener.membership.serf.agent_dir import SerfAgentDirectory
 from warrener.membership.serf.rpc.client import SerfClient
 from warrener.membership.serf.rpc.protocol import SerfError
 
 
-class AgentProblemKind(StrEnum):
+class SerfAgentProblemKind(StrEnum):
     """The kinds of problems that can be recognized in a Serf agent's log."""
 
     KEY = "key"  # This host and another member have different gossip keys.
@@ -60,26 +60,26 @@ class AgentProblemKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class AgentProblem:
+class SerfAgentProblem:
     """A problem found in the agent's log, with a one-sentence explanation for the operator."""
 
-    kind: AgentProblemKind
+    kind: SerfAgentProblemKind
     message: str
 
 
 _SAME_KEY_HINT = "the file of WARRENER_GOSSIP_KEY (gossip.key) must have the same content on every host of the pool"
 
-_LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple(
+_LOG_PATTERNS: tuple[tuple[re.Pattern[str], SerfAgentProblemKind, str], ...] = tuple(
     (re.compile(pattern), kind, template)
     for pattern, kind, template in (
         (
             r"Failed to join (\S+): (?:No installed keys could decrypt|Remote state is encrypted)",
-            AgentProblemKind.KEY,
+            SerfAgentProblemKind.KEY,
             f"the member at {{0}} uses a different gossip key than this host: {_SAME_KEY_HINT}",
         ),
         (
             r"Failed to join (\S+): .*dial tcp (\S+): (?:.*: )?(.+)",
-            AgentProblemKind.SEED,
+            SerfAgentProblemKind.SEED,
             (
                 "the seed {1} does not respond ({2}); "
                 "check that its agent is running and its port is open for TCP and UDP; retrying"
@@ -87,27 +87,27 @@ _LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple
         ),
         (
             r"Failed to join (\S+): (.+)",
-            AgentProblemKind.SEED,
+            SerfAgentProblemKind.SEED,
             "cannot join the seed {0} ({1}); retrying",
         ),
         (
             r"Failed to resolve (\S+?): (.+)",
-            AgentProblemKind.SEED,
+            SerfAgentProblemKind.SEED,
             "cannot resolve the seed {0} ({1}); correct WARRENER_SEEDS or DNS; retrying",
         ),
         (
             r"No installed keys could decrypt the message from=(\S+?)(?::\d+)?$",
-            AgentProblemKind.FOREIGN_AGENT,
+            SerfAgentProblemKind.FOREIGN_AGENT,
             f"an agent at {{0}} uses a different gossip key than this host: {_SAME_KEY_HINT}",
         ),
         (
             r"remote state is not encrypted from=(\S+?)(?::\d+)?$",
-            AgentProblemKind.FOREIGN_AGENT,
+            SerfAgentProblemKind.FOREIGN_AGENT,
             f"an agent at {{0}} was rejected because it does not use encryption: {_SAME_KEY_HINT}",
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: address already in use",
-            AgentProblemKind.PORT,
+            SerfAgentProblemKind.PORT,
             (
                 "another process is listening on {0}, perhaps another Serf agent; stop it, "
                 "or set another port in WARRENER_AGENT"
@@ -115,43 +115,47 @@ _LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: permission denied",
-            AgentProblemKind.PORT,
+            SerfAgentProblemKind.PORT,
             "this user may not listen on {0}; set a port above 1023 in WARRENER_AGENT",
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: cannot assign requested address",
-            AgentProblemKind.ADDRESS,
+            SerfAgentProblemKind.ADDRESS,
             "{0} is not an address of this host; correct WARRENER_AGENT",
         ),
         (
             r"Node name conflicts with another node at (\S+?)\. ",
-            AgentProblemKind.NAME,
+            SerfAgentProblemKind.NAME,
             "the member at {0} has the same name as this one, perhaps because a disk was cloned; choosing a new name",
         ),
         (
             r"minority in name conflict resolution",
-            AgentProblemKind.NAME,
+            SerfAgentProblemKind.NAME,
             "another member has the same name as this one, and the pool has kept the other member",
         ),
         (
             r"Refuting a (?:suspect|dead) message \(from: (\S+?)\)",
-            AgentProblemKind.SLOW,
+            SerfAgentProblemKind.SLOW,
             "the member {0} got no response from this one in time; this host is overloaded, or packets are being lost",
         ),
-        (r"^==> (?:Failed to start the Serf agent|Error [^:]+): (.+)", AgentProblemKind.OTHER, "Serf reported: {0}"),
-        (r"^==> (Invalid .+|Failed .+)", AgentProblemKind.OTHER, "Serf reported: {0}"),
+        (
+            r"^==> (?:Failed to start the Serf agent|Error [^:]+): (.+)",
+            SerfAgentProblemKind.OTHER,
+            "Serf reported: {0}",
+        ),
+        (r"^==> (Invalid .+|Failed .+)", SerfAgentProblemKind.OTHER, "Serf reported: {0}"),
     )
 )
 
 
-def parse_agent_problem(line: str) -> AgentProblem | None:
+def parse_agent_problem(line: str) -> SerfAgentProblem | None:
     """Return the problem that a line of the agent's log reports, or `None` if it reports none."""
     line = " ".join(line.split())
     if "error joining" in line or "Join failed" in line:  # The reason follows on a separate line.
         return None
     for pattern, kind, template in _LOG_PATTERNS:
         if (found := pattern.search(line)) is not None:
-            return AgentProblem(kind, template.format(*(group.strip() for group in found.groups())))
+            return SerfAgentProblem(kind, template.format(*(group.strip() for group in found.groups())))
     return None
 
 
@@ -173,7 +177,7 @@ _LOG_TAIL_LINES = 5
 
 
 @dataclass(frozen=True, slots=True)
-class AgentTimeouts:
+class SerfAgentTimeouts:
     """Timeouts and intervals for supervising the agent. Tests use shorter values."""
 
     check_interval_s: float = 10.0
@@ -209,14 +213,14 @@ async def run_configured_agent(settings: Settings) -> AsyncIterator[Settings]:
 
 @asynccontextmanager
 async def run_agent(
-    config: SerfAgentConfig, *, timeouts: AgentTimeouts | None = None, rng: Random | None = None
+    config: SerfAgentConfig, *, timeouts: SerfAgentTimeouts | None = None, rng: Random | None = None
 ) -> AsyncIterator[SerfAgentSupervisor]:
     """Run a Serf agent for the duration of the context, first waiting a limited time for it to respond.
 
     Raises:
         InvalidSettingsError: If `serf` is not installed, or the agent's directory is unusable or locked.
     """
-    agent = SerfAgentSupervisor(config, find_serf_binary(), timeouts or AgentTimeouts(), rng or SystemRandom())
+    agent = SerfAgentSupervisor(config, find_serf_binary(), timeouts or SerfAgentTimeouts(), rng or SystemRandom())
     with agent.directory.lock():
         running = asyncio.create_task(agent.run(), name="the Serf agent")
         try:
@@ -243,9 +247,9 @@ def find_serf_binary() -> str:
 class SerfAgentSupervisor:
     """Runs a Serf agent as a child process, and restarts it when it fails."""
 
-    def __init__(self, config: SerfAgentConfig, binary: str, timeouts: AgentTimeouts, rng: Random) -> None:
+    def __init__(self, config: SerfAgentConfig, binary: str, timeouts: SerfAgentTimeouts, rng: Random) -> None:
         self.config = config
-        self.directory = AgentDirectory(config.directory)
+        self.directory = SerfAgentDirectory(config.directory)
         self.ready = asyncio.Event()
         """Set once the agent has responded for the first time."""
         self.name = ""
@@ -254,7 +258,7 @@ class SerfAgentSupervisor:
         self._timeouts = timeouts
         self._rng = rng
         self._rpc: tuple[int, str] = (0, "")
-        self._logged_problems: dict[AgentProblemKind, tuple[str, float]] = {}
+        self._logged_problems: dict[SerfAgentProblemKind, tuple[str, float]] = {}
         self._log_tail: deque[str] = deque(maxlen=_LOG_TAIL_LINES)
 
     @property
@@ -378,31 +382,36 @@ class SerfAgentSupervisor:
         self._log_tail.append(line)
         log.debug("Serf agent output", line=line)
         if parse_joined_count(line):
-            for resolved in (AgentProblemKind.SEED, AgentProblemKind.KEY):
+            for resolved in (SerfAgentProblemKind.SEED, SerfAgentProblemKind.KEY):
                 self._logged_problems.pop(resolved, None)
         problem = parse_agent_problem(line)
         if problem is not None:
             self._log_problem(problem)
 
-    def _log_problem(self, problem: AgentProblem) -> None:
+    def _log_problem(self, problem: SerfAgentProblem) -> None:
         """Log a problem once, and again every ten minutes while it persists."""
         now_s = asyncio.get_running_loop().time()
         message, at_s = self._logged_problems.get(problem.kind, ("", float("-inf")))
         if message != problem.message or now_s - at_s > _REPEAT_WARNING_S:
             self._logged_problems[problem.kind] = problem.message, now_s
-            if problem.kind is AgentProblemKind.SLOW:
+            if problem.kind is SerfAgentProblemKind.SLOW:
                 log.info("other members suspected that this host had failed", reason=problem.message)
             else:
                 log.warning("the Serf agent has a problem", problem=problem.kind.value, reason=problem.message)
 
     def _describe_exit(self, code: int) -> str:
-        fatal = (AgentProblemKind.NAME, AgentProblemKind.PORT, AgentProblemKind.ADDRESS, AgentProblemKind.OTHER)
+        fatal = (
+            SerfAgentProblemKind.NAME,
+            SerfAgentProblemKind.PORT,
+            SerfAgentProblemKind.ADDRESS,
+            SerfAgentProblemKind.OTHER,
+        )
         found = [
             problem
             for line in self._log_tail
             if (problem := parse_agent_problem(line)) is not None and problem.kind in fatal
         ]
-        if any(problem.kind is AgentProblemKind.NAME for problem in found):
+        if any(problem.kind is SerfAgentProblemKind.NAME for problem in found):
             self.directory.delete_name()
         if found:
             return found[-1].message

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from warrener.config.settings import AgentSettings, Settings
+from warrener.config.settings import SerfAgentSettings, Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.membership.tags import QUERY_ONLY_TAG, SITE_TAG
 from warrener.messages.signing import read_gossip_key
@@ -85,7 +85,7 @@ async def build_agent_config(settings: Settings) -> SerfAgentConfig:
     )
 
 
-async def build_query_agent_config(settings: AgentSettings, member: str, directory: Path) -> SerfAgentConfig:
+async def build_query_agent_config(settings: SerfAgentSettings, member: str, directory: Path) -> SerfAgentConfig:
     """Build the configuration of an agent that joins the pool through `member` only to send queries.
 
     Raises:

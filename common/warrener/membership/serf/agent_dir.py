@@ -34,7 +34,7 @@ _MAX_HOST_CHARS = 40
 _MAX_FILE_BYTES = 1 << 12
 
 
-class AgentDirectory:
+class SerfAgentDirectory:
     """The state directory of one agent. Methods raise `OSError` on failure unless documented otherwise."""
 
     def __init__(self, path: Path) -> None:

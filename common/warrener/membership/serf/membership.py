@@ -20,10 +20,10 @@ from warrener.core.errors import (
     WarrenerError,
     explain_connection_error,
 )
-from warrener.membership.base import Member, MembershipChange, MemberStatus
-from warrener.membership.serf.rpc.client import EventStream, SerfClient
-from warrener.membership.serf.rpc.models import MemberEvent, QueryEvent, SerfEvent, SerfMember, UserEvent
-from warrener.membership.serf.rpc.protocol import CommandRejectedError, KeyRejectedError, SerfError
+from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
+from warrener.membership.serf.rpc.client import SerfClient, SerfEventStream
+from warrener.membership.serf.rpc.models import SerfEvent, SerfMember, SerfMemberEvent, SerfQueryEvent, SerfUserEvent
+from warrener.membership.serf.rpc.protocol import SerfCommandRejectedError, SerfError, SerfKeyRejectedError
 
 T = TypeVar("T")
 
@@ -67,7 +67,7 @@ class SerfMembership(AsyncCloseable):
     def __repr__(self) -> str:
         return f"SerfMembership({self._address})"
 
-    async def list_members(self) -> Sequence[Member]:
+    async def list_members(self) -> Sequence[GossipMember]:
         return _to_members(await self._run_command(SerfClient.list_members))
 
     async def watch_changes(self) -> AsyncIterator[MembershipChange]:
@@ -116,8 +116,8 @@ class SerfMembership(AsyncCloseable):
         async with self._open_stream(f"query:{name}") as (client, events):
             with self._translate_errors():
                 async for query in events:
-                    if isinstance(query, QueryEvent):
-                        with suppress(CommandRejectedError):  # The response missed the query's deadline.
+                    if isinstance(query, SerfQueryEvent):
+                        with suppress(SerfCommandRejectedError):  # The response missed the query's deadline.
                             await client.respond(query, payload())
 
     async def broadcast_event(self, name: str, payload: bytes) -> None:
@@ -138,7 +138,7 @@ class SerfMembership(AsyncCloseable):
         async with self._open_stream(f"user:{name}") as (_, events):
             with self._translate_errors():
                 async for event in events:
-                    if isinstance(event, UserEvent):
+                    if isinstance(event, SerfUserEvent):
                         yield event.payload
 
     async def set_tags(self, tags: Mapping[str, str | None]) -> None:
@@ -164,7 +164,7 @@ class SerfMembership(AsyncCloseable):
             client = await self._get_command_client()
             try:
                 return await command(client)
-            except CommandRejectedError:
+            except SerfCommandRejectedError:
                 raise
             except SerfError:
                 # The problem may affect only this connection, so use a new one for the next command.
@@ -186,7 +186,7 @@ class SerfMembership(AsyncCloseable):
         return await SerfClient.connect(host, port, auth_key=auth_key, response_timeout=self._response_timeout)
 
     @asynccontextmanager
-    async def _open_stream(self, *types: str) -> AsyncIterator[tuple[SerfClient, EventStream]]:
+    async def _open_stream(self, *types: str) -> AsyncIterator[tuple[SerfClient, SerfEventStream]]:
         with self._translate_errors():
             client = await self._connect()
         self._stream_clients.add(client)
@@ -198,7 +198,7 @@ class SerfMembership(AsyncCloseable):
             self._stream_clients.discard(client)
             await client.close()
 
-    async def _wait_for_change(self, events: EventStream, deadline: float) -> MembershipChange | None:
+    async def _wait_for_change(self, events: SerfEventStream, deadline: float) -> MembershipChange | None:
         """Wait for the next change. Return `None` if a full snapshot is due instead."""
         try:
             with self._translate_errors():
@@ -211,12 +211,12 @@ class SerfMembership(AsyncCloseable):
     def _translate_errors(self, rejection_error: type[WarrenerError] = MembershipUnavailableError) -> Iterator[None]:
         try:
             yield
-        except KeyRejectedError as error:
+        except SerfKeyRejectedError as error:
             raise MembershipUnavailableError(
                 f"the Serf agent at {self._address} rejected the key: {error.reason}; "
                 "put its rpc_auth into WARRENER_GOSSIP, as serf://key@host:port"
             ) from error
-        except CommandRejectedError as error:
+        except SerfCommandRejectedError as error:
             raise rejection_error(str(error)) from error
         except SerfError as error:
             raise MembershipUnavailableError(_describe_error(error)) from error
@@ -232,15 +232,15 @@ def _to_change(event: SerfEvent) -> MembershipChange | None:
 
     Only the full list can show that Serf has forgotten (reaped) a member.
     """
-    if isinstance(event, MemberEvent) and event.event != "member-reap":
+    if isinstance(event, SerfMemberEvent) and event.event != "member-reap":
         return MembershipChange(_to_members(event.members), is_snapshot=False)
     return None
 
 
-def _to_members(members: Sequence[SerfMember]) -> tuple[Member, ...]:
+def _to_members(members: Sequence[SerfMember]) -> tuple[GossipMember, ...]:
     known = frozenset(MemberStatus)
     return tuple(
-        Member(member.name, MemberStatus(member.status), member.address, member.tags)
+        GossipMember(member.name, MemberStatus(member.status), member.address, member.tags)
         for member in members
         if member.status in known  # Skip the status `none`, which marks a member that the agent knows only indirectly.
     )

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 
 AttributeValue = bool | float | str | tuple[str, ...]

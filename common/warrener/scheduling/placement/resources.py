@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from operator import add, sub
 from typing import Any, NamedTuple
 
-from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_binary_size
+from warrener.core.task_kinds import TaskKind
 
 UNLIMITED = 2**50
 """The amount that represents an untracked resource, such as the memory of a whole cluster."""

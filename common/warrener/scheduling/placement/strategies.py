@@ -12,11 +12,11 @@ from functools import cache
 from typing import Final, NamedTuple
 
 from warrener.plugins import PluginGroup
-from warrener.scheduling.placement.capacity import FreeCapacity, PlacementCostTable
 from warrener.scheduling.placement.costs import PlacementCandidate
+from warrener.scheduling.placement.greedy_placement import FreeCapacity, PlacementCostTable
 
 
-class TaskGroup(NamedTuple):
+class IdenticalTaskGroup(NamedTuple):
     """A number of identical tasks, and the cost of leaving one of them unplaced."""
 
     candidate: PlacementCandidate
@@ -24,7 +24,7 @@ class TaskGroup(NamedTuple):
     unplaced_ms: int
 
 
-class GroupAssignment(NamedTuple):
+class NodeAssignment(NamedTuple):
     """The assignment of some tasks of a group to a node, both given by index. `cost_ms` is the cost per task."""
 
     group: int
@@ -33,7 +33,7 @@ class GroupAssignment(NamedTuple):
     cost_ms: int
 
 
-class Placement(NamedTuple):
+class PlacementSolution(NamedTuple):
     """An assignment of tasks to nodes.
 
     Attributes:
@@ -42,7 +42,7 @@ class Placement(NamedTuple):
         method: The name of the algorithm that found it, which `warrener why` shows.
     """
 
-    assignments: Sequence[GroupAssignment]
+    assignments: Sequence[NodeAssignment]
     cost_ms: int
     method: str
 
@@ -51,7 +51,9 @@ class PlacementStrategy(ABC):
     """Improves greedy placements. A scheduler creates one instance, without arguments."""
 
     @abstractmethod
-    def improve(self, groups: Sequence[TaskGroup], cost_table: PlacementCostTable, greedy: Placement) -> Placement:
+    def improve(
+        self, groups: Sequence[IdenticalTaskGroup], cost_table: PlacementCostTable, greedy: PlacementSolution
+    ) -> PlacementSolution:
         """Return a feasible placement that is cheaper than `greedy`, or else `greedy` itself.
 
         This runs inside the scheduler's tick. It must be deterministic, do no I/O, raise no exception, and return
@@ -70,7 +72,12 @@ class PlacementStrategy(ABC):
 class GreedyStrategy(PlacementStrategy):
     """Keeps the greedy placement."""
 
-    def improve(self, groups: Sequence[TaskGroup], cost_table: PlacementCostTable, greedy: Placement) -> Placement:  # noqa: ARG002
+    def improve(
+        self,
+        groups: Sequence[IdenticalTaskGroup],  # noqa: ARG002
+        cost_table: PlacementCostTable,  # noqa: ARG002
+        greedy: PlacementSolution,
+    ) -> PlacementSolution:
         return greedy
 
 
@@ -86,7 +93,7 @@ def get_placement_strategy(name: str) -> PlacementStrategy:
     return PLACEMENT_STRATEGIES.load(name)()
 
 
-def place_greedily(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) -> Placement:
+def place_greedily(groups: Sequence[IdenticalTaskGroup], cost_table: PlacementCostTable) -> PlacementSolution:
     """Assign each group of identical tasks, in order, to the cheapest workers that still have capacity."""
     return build_placement(
         groups,
@@ -95,15 +102,17 @@ def place_greedily(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) 
     )
 
 
-def build_placement(groups: Sequence[TaskGroup], assignments: Sequence[GroupAssignment], method: str) -> Placement:
-    """Build a `Placement` from assignments, and compute its total cost."""
+def build_placement(
+    groups: Sequence[IdenticalTaskGroup], assignments: Sequence[NodeAssignment], method: str
+) -> PlacementSolution:
+    """Build a `PlacementSolution` from assignments, and compute its total cost."""
     saved = sum([tasks * (groups[k].unplaced_ms - cost) for k, _, tasks, cost in assignments])
-    return Placement(assignments, sum(group.tasks * group.unplaced_ms for group in groups) - saved, method)
+    return PlacementSolution(assignments, sum(group.tasks * group.unplaced_ms for group in groups) - saved, method)
 
 
 def fill_greedily(
-    groups: Sequence[TaskGroup], capacity: FreeCapacity, requests: Iterable[tuple[int, int]]
-) -> Iterator[GroupAssignment]:
+    groups: Sequence[IdenticalTaskGroup], capacity: FreeCapacity, requests: Iterable[tuple[int, int]]
+) -> Iterator[NodeAssignment]:
     """Greedily place the tasks in `requests`, which holds pairs of a group index and a task count."""
     for k, tasks in requests:
         candidate, remaining = groups[k].candidate, tasks
@@ -113,4 +122,4 @@ def fill_greedily(
             count = min(remaining, capacity.count_fitting(candidate, found[0]))
             capacity.allocate(candidate, found[0], count)
             remaining -= count
-            yield GroupAssignment(k, found[0], count, found[1])
+            yield NodeAssignment(k, found[0], count, found[1])

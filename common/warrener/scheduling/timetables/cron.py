@@ -21,7 +21,7 @@ from cronsim import CronSim, CronSimError
 from cronsim.cronsim import Field
 
 from warrener.core.timezones import DAY, SUPPORTED_YEARS
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 
 FIRST_DAY, LAST_DAY = date(SUPPORTED_YEARS[0], 1, 1), date(SUPPORTED_YEARS[-1], 12, 31)
 _DAY_COUNT = (LAST_DAY - FIRST_DAY).days + 1

@@ -160,7 +160,7 @@ def _list_dst_day_instants(cron: CronExpression, day: date, zone: ZoneInfo, dst_
     return sorted(found)
 
 
-class OccurrenceReason(StrEnum):
+class OccurrenceSkipReason(StrEnum):
     """Why an occurrence was skipped. `CAUGHT_UP` is the exception: it marks an occurrence that runs late."""
 
     CALENDAR = "calendar"  # A calendar excludes its day.
@@ -175,7 +175,7 @@ class OccurrenceReason(StrEnum):
     CAUGHT_UP = "caught_up"
 
 
-NEVER_DUE = (OccurrenceReason.CALENDAR, OccurrenceReason.MISSING)
+NEVER_DUE = (OccurrenceSkipReason.CALENDAR, OccurrenceSkipReason.MISSING)
 """The skip reasons of occurrences that were never expected to have a run."""
 
 
@@ -188,7 +188,7 @@ class Timetable:
     """
 
     recurrences: Sequence[Recurrence]
-    excluded: Mapping[OccurrenceReason, Sequence[Recurrence]] = field(default_factory=dict)
+    excluded: Mapping[OccurrenceSkipReason, Sequence[Recurrence]] = field(default_factory=dict)
     begins_at: datetime = MIN_DATETIME
     ends_at: datetime = MAX_DATETIME
 
@@ -205,7 +205,7 @@ class Timetable:
         while (found := self.seek(moment, direction)) is not None:
             yield (moment := found)
 
-    def get_next_entry(self, moment: datetime) -> tuple[datetime | None, OccurrenceReason | None]:
+    def get_next_entry(self, moment: datetime) -> tuple[datetime | None, OccurrenceSkipReason | None]:
         """Return the next scheduled time after `moment`, and the reason why it is skipped, or None if it is not.
 
         Unlike `seek`, this includes the times that a calendar or a DST change excludes, so that they can be recorded.
@@ -269,12 +269,16 @@ class Schedule:
         digest = hashlib.blake2b(f"{name}@{format_timestamp(logical_time)}".encode(), digest_size=4).digest()
         return logical_time + (max_jitter // timedelta.resolution * int.from_bytes(digest) >> 32) * timedelta.resolution
 
-    def classify_lateness(self, name: str, logical_time: datetime, now: datetime) -> OccurrenceReason | None:
+    def classify_lateness(self, name: str, logical_time: datetime, now: datetime) -> OccurrenceSkipReason | None:
         """Return None if a due occurrence is on time, `CAUGHT_UP` if it runs late, or `MISSED` if it is skipped."""
         delay = now - self.get_due_time(name, logical_time)
         if delay <= self.late:
             return None
         if self.misfire == "skip" or (self.catch_up is not None and delay > self.catch_up):
-            return OccurrenceReason.MISSED
+            return OccurrenceSkipReason.MISSED
         following = self.timetable.seek(logical_time) if self.misfire == "latest" else None
-        return OccurrenceReason.MISSED if following is not None and following <= now else OccurrenceReason.CAUGHT_UP
+        return (
+            OccurrenceSkipReason.MISSED
+            if following is not None and following <= now
+            else OccurrenceSkipReason.CAUGHT_UP
+        )

@@ -24,25 +24,25 @@ from typing import Any, TypeVar
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.scheduling.credit import MAX_BATCH_SIZE
-from warrener.worker.executor import Assignment
+from warrener.scheduling.dispatch_credit import MAX_BATCH_SIZE
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.log_capture import current_assignment, flush_captured_output
 
 T = TypeVar("T")
 
 
-class StepTracker:
+class RunningCoroutineTracker:
     """Records which assignment's coroutine an event loop is executing right now."""
 
     __slots__ = ("current",)
 
     def __init__(self) -> None:
-        self.current: Assignment | None = None
+        self.current: AssignedAttempt | None = None
 
 
 @types.coroutine
 def run_in_own_context(
-    coroutine: Coroutine[Any, Any, T], assignment: Assignment, step_tracker: StepTracker
+    coroutine: Coroutine[Any, Any, T], assignment: AssignedAttempt, step_tracker: RunningCoroutineTracker
 ) -> Generator[Any, Any, T]:
     """Run an attempt's coroutine with its own copy of the context variables.
 
@@ -108,12 +108,14 @@ class EventLoopPool:
     `on_blocked` is called for each attempt that blocks its loop.
     """
 
-    def __init__(self, on_blocked: Callable[[Assignment], None]) -> None:
+    def __init__(self, on_blocked: Callable[[AssignedAttempt], None]) -> None:
         self._on_blocked = on_blocked
-        self._loops: list[_LoopThread] = []
+        self._loops: list[_EventLoopThread] = []
         self._probe_scheduled = False
 
-    def submit(self, assignment: Assignment, start: CoroutineFactory, on_complete: CompletionCallback) -> CoroutineCall:
+    def submit(
+        self, assignment: AssignedAttempt, start: CoroutineFactory, on_complete: CompletionCallback
+    ) -> CoroutineCall:
         """Start the coroutine that `start` creates. `on_complete` is called exactly once."""
         call = CoroutineCall(assignment, start, on_complete)
         self._get_responsive_loop().submit(call)
@@ -121,7 +123,7 @@ class EventLoopPool:
             self._schedule_probe()
         return call
 
-    async def run(self, assignment: Assignment, start: CoroutineFactory) -> Any:
+    async def run(self, assignment: AssignedAttempt, start: CoroutineFactory) -> Any:
         """Run the coroutine that `start` creates, and return its result."""
         done = asyncio.Event()
         found: list[Any] = []
@@ -147,11 +149,11 @@ class EventLoopPool:
             loop.close()
         self._loops.clear()
 
-    def _get_responsive_loop(self) -> _LoopThread:
+    def _get_responsive_loop(self) -> _EventLoopThread:
         for loop in self._loops:
             if not loop.is_blocked:
                 return loop
-        loop = _LoopThread()
+        loop = _EventLoopThread()
         self._loops.append(loop)
         return loop
 
@@ -172,7 +174,7 @@ class EventLoopPool:
         if any(loop.calls for loop in self._loops):
             self._schedule_probe()
 
-    def _handle_blocked_loop(self, loop: _LoopThread) -> None:
+    def _handle_blocked_loop(self, loop: _EventLoopThread) -> None:
         """Rescue the function calls on an event loop that has stopped responding.
 
         Calls that have not started move to another loop, and cancelled calls are reported without waiting for them. If
@@ -210,10 +212,10 @@ class CoroutineCall:
         "task",
     )
 
-    def __init__(self, assignment: Assignment, start: CoroutineFactory, on_complete: CompletionCallback) -> None:
+    def __init__(self, assignment: AssignedAttempt, start: CoroutineFactory, on_complete: CompletionCallback) -> None:
         self.assignment = assignment
         self.start = start
-        self.loop: _LoopThread | None = None
+        self.loop: _EventLoopThread | None = None
         self.task: asyncio.Task[None] | None = None
         """The asyncio task that runs the call, once it has started."""
         self.is_stopped = False
@@ -243,7 +245,7 @@ class CoroutineCall:
             self.assignment.lingering_thread = Future()
             self._notify_complete(None, asyncio.CancelledError())
 
-    def fail_as_lost(self, blocker: Assignment | None) -> None:
+    def fail_as_lost(self, blocker: AssignedAttempt | None) -> None:
         """Fail the call as lost, so that it is requeued. It is cancelled if its loop ever becomes responsive again."""
         if self._on_complete is not None:
             self.cancel()
@@ -258,7 +260,7 @@ class CoroutineCall:
             on_complete(output, error)
 
 
-class _LoopThread:
+class _EventLoopThread:
     """An event loop in its own thread.
 
     The methods above the separator run on the worker's loop, and those below it run in the thread.
@@ -268,7 +270,7 @@ class _LoopThread:
         self._worker_loop = asyncio.get_running_loop()
         self.calls: set[CoroutineCall] = set()
         """The calls that have been submitted to this loop and have not completed."""
-        self.step_tracker = StepTracker()
+        self.step_tracker = RunningCoroutineTracker()
         self._has_answered = True
         self._probe_count = 0
         """Probe intervals since the last ping. The thread never writes this, because it could answer in mid-probe."""

@@ -5,7 +5,7 @@ out which call is writing. Output from outside any call goes to its usual destin
 its thread, into asyncio tasks and into `asyncio.to_thread`. A `threading.Thread` that the function creates starts with
 an empty context.
 
-The output of an isolated function's process and of its children arrives through two pipes (see `LogPipes`).
+The output of an isolated function's process and of its children arrives through two pipes (see `SubprocessLogPipes`).
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Literal, Self
 
-from warrener.worker.executor import Assignment, LogWriter
+from warrener.worker.executor import AssignedAttempt, LogWriter
 
 Stream = Literal["stdout", "stderr"]
 
-current_assignment: ContextVar[Assignment | None] = ContextVar("current_assignment", default=None)
+current_assignment: ContextVar[AssignedAttempt | None] = ContextVar("current_assignment", default=None)
 """The attempt whose function is running in this context."""
 
 LOG_FORMAT = "%(levelname)s %(name)s: %(message)s"
@@ -42,11 +42,11 @@ class _LogForwarder:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
-        self._buffer: list[tuple[Assignment, Stream, str]] = []
+        self._buffer: list[tuple[AssignedAttempt, Stream, str]] = []
         self._size = 0
         self._changed = threading.Condition()
 
-    def write(self, assignment: Assignment, stream: Stream, text: str) -> None:
+    def write(self, assignment: AssignedAttempt, stream: Stream, text: str) -> None:
         if threading.get_ident() == self._thread:
             assignment.log(stream, text)
             return
@@ -71,7 +71,7 @@ class _LogForwarder:
             assignment.log(stream, text)
 
 
-class _LogStream:
+class _CapturedStdStream:
     """Replaces stdout or stderr, and sends a call's output to its task's log.
 
     Everything else is delegated to the original stream.
@@ -104,16 +104,16 @@ class _LogStream:
 
     @property
     def buffer(self) -> Any:
-        return self._real.buffer if current_assignment.get() is None else _BinaryLogStream(self)
+        return self._real.buffer if current_assignment.get() is None else _CapturedBinaryStream(self)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
 
 
-class _BinaryLogStream(io.RawIOBase):
-    """The binary `buffer` of a `_LogStream`."""
+class _CapturedBinaryStream(io.RawIOBase):
+    """The binary `buffer` of a `_CapturedStdStream`."""
 
-    def __init__(self, stream: _LogStream) -> None:
+    def __init__(self, stream: _CapturedStdStream) -> None:
         super().__init__()
         self._stream = stream
 
@@ -167,8 +167,8 @@ class _OutputCapture:
         root = logging.getLogger()
         self._real = sys.stdout, sys.stderr
         sys.stdout, sys.stderr = (
-            _LogStream(forwarder, "stdout", sys.stdout),
-            _LogStream(forwarder, "stderr", sys.stderr),
+            _CapturedStdStream(forwarder, "stdout", sys.stdout),
+            _CapturedStdStream(forwarder, "stderr", sys.stderr),
         )
         self._original_handlers = list(root.handlers)
         for handler in self._original_handlers:
@@ -212,7 +212,7 @@ _MAX_DRAIN_READS = 64
 """The maximum number of reads after a call has ended. A child process that it left behind may write forever."""
 
 
-class LogPipes:
+class SubprocessLogPipes:
     """The stdout and stderr pipes of a subprocess. Their output goes to the log of the current call."""
 
     def __init__(self) -> None:

@@ -25,11 +25,11 @@ import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.scheduling.progress import update_progress
+from warrener.scheduling.attempt_progress import update_progress
 from warrener.targets.processes import NO_PROCESS, kill_leftovers
 from warrener.targets.runner import set_process_marker
-from warrener.worker.executor import Assignment
-from warrener.worker.functions.log_capture import LogPipes
+from warrener.worker.executor import AssignedAttempt
+from warrener.worker.functions.log_capture import SubprocessLogPipes
 from warrener.worker.functions.subprocess_main import FRAME_LENGTH
 
 IDLE_TIMEOUT_S = 60.0
@@ -61,16 +61,16 @@ class FunctionLoadError(TaskFailedError):
         super().__init__(FailureCause.ERROR, f"the function cannot be loaded in its subprocess: {reason}")
 
 
-class CallProcessPool:
+class FunctionProcessPool:
     """The subprocesses of one worker. There is at most one busy process per call."""
 
     def __init__(self, app: str, modules: Callable[[], Sequence[str]]) -> None:
         """Create the pool. `modules` returns the names of the modules that define the app's functions."""
         self._app, self._modules = app, modules
-        self._idle: list[_CallProcess] = []
+        self._idle: list[_FunctionSubprocess] = []
         self._liveness_pipe: tuple[int, int] | None = None
 
-    async def call(self, assignment: Assignment, function: str, args: Json) -> Json:
+    async def call(self, assignment: AssignedAttempt, function: str, args: Json) -> Json:
         """Call a function in a subprocess. Raises `TaskFailedError` if the function fails or the process dies."""
         process = self._take_idle() or self._spawn()
         reusable = False
@@ -103,7 +103,7 @@ class CallProcessPool:
                 os.close(end)
             self._liveness_pipe = None
 
-    def _take_idle(self) -> _CallProcess | None:
+    def _take_idle(self) -> _FunctionSubprocess | None:
         """Return an idle process that is still alive, so that a new call is not blamed for an earlier crash."""
         while self._idle:
             process = self._idle.pop()
@@ -112,27 +112,27 @@ class CallProcessPool:
             process.kill()
         return None
 
-    def _spawn(self) -> _CallProcess:
+    def _spawn(self) -> _FunctionSubprocess:
         if self._liveness_pipe is None:
             self._liveness_pipe = os.pipe()
-        return _CallProcess(_build_import_spec(self._app, self._modules()), self._liveness_pipe[0])
+        return _FunctionSubprocess(_build_import_spec(self._app, self._modules()), self._liveness_pipe[0])
 
-    def _return_to_pool(self, process: _CallProcess) -> None:
+    def _return_to_pool(self, process: _FunctionSubprocess) -> None:
         self._idle.append(process)
         process.idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self._expire_idle, process)
 
-    def _expire_idle(self, process: _CallProcess) -> None:
+    def _expire_idle(self, process: _FunctionSubprocess) -> None:
         if process in self._idle:
             self._idle.remove(process)
             process.kill()
 
 
-class _CallProcess:
+class _FunctionSubprocess:
     def __init__(self, imports: dict[str, Any], alive: int) -> None:
         parent_socket, child_socket = socket.socketpair()
         marker = secrets.token_hex(16)
         self._env_marker = f"{_MARKER_ENV_VAR}={marker}".encode()
-        self._log_pipes = LogPipes()
+        self._log_pipes = SubprocessLogPipes()
         with child_socket, self._log_pipes.open_write_ends() as (out, err):
             code = _BOOTSTRAP_CODE.format(path=sys.path, channel=child_socket.fileno(), alive=alive)
             try:
@@ -165,7 +165,7 @@ class _CallProcess:
     def is_alive(self) -> bool:
         return self._process.poll() is None
 
-    async def call(self, assignment: Assignment, request: dict[str, Any]) -> dict[str, Any]:
+    async def call(self, assignment: AssignedAttempt, request: dict[str, Any]) -> dict[str, Any]:
         """Run one call in the process, and send its output to the attempt's log."""
         if self.idle_timer is not None:
             self.idle_timer.cancel()
@@ -205,7 +205,7 @@ class _CallProcess:
         reply: dict[str, Any] = json.loads(await reader.readexactly(size))
         return reply
 
-    async def _build_exit_error(self, assignment: Assignment) -> ProcessDiedError:
+    async def _build_exit_error(self, assignment: AssignedAttempt) -> ProcessDiedError:
         """Wait briefly for the process, which has closed its socket, and return an error that describes its exit."""
         deadline_s = asyncio.get_running_loop().time() + _EXIT_TIMEOUT_S
         # polls a subprocess
@@ -239,7 +239,7 @@ class _CallProcess:
         kill_leftovers(NO_PROCESS, {self._env_marker}, self._rlimit_marker)
 
 
-def _record_progress(assignment: Assignment, progress: tuple[float | None, str] | None) -> None:
+def _record_progress(assignment: AssignedAttempt, progress: tuple[float | None, str] | None) -> None:
     """Record a progress update from a call."""
     if progress is not None:
         assignment.progress = update_progress(assignment.progress, *progress, time.monotonic())

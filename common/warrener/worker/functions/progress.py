@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.scheduling.progress import (
+from warrener.scheduling.attempt_progress import (
     format_progress_line,
     parse_progress_line,
     sanitize_progress_message,
@@ -17,7 +17,7 @@ from warrener.scheduling.progress import (
 from warrener.worker.functions import process_state
 
 if TYPE_CHECKING:
-    from warrener.worker.executor import Assignment
+    from warrener.worker.executor import AssignedAttempt
 
 
 def progress(fraction: float | None = None, message: str = "") -> None:
@@ -59,7 +59,7 @@ def last_progress() -> tuple[float | None, str] | None:
     return parse_progress_line(line) if line else None
 
 
-def _get_current_assignment() -> Assignment | None:
+def _get_current_assignment() -> AssignedAttempt | None:
     """Return the attempt whose function is running in this context, or `None` outside a worker process."""
     # Look the module up instead of importing it, so that a job does not load the worker's libraries.
     log_capture = sys.modules.get("warrener.worker.functions.log_capture")

@@ -49,7 +49,7 @@ def main(channel: int, alive: int) -> None:
     _fork_watchdog(alive)
     _raise_oom_score()
     with socket.socket(fileno=channel) as sock, sock.makefile("rb") as reader:
-        _CallServer(sock, reader).serve()
+        _FunctionCallServer(sock, reader).serve()
 
 
 def _fork_watchdog(liveness_fd: int) -> None:
@@ -78,7 +78,7 @@ def _raise_oom_score() -> None:
         Path("/proc/self/oom_score_adj").write_text("500")
 
 
-class _CallServer:
+class _FunctionCallServer:
     def __init__(self, sock: socket.socket, reader: IO[bytes]) -> None:
         self._socket, self._reader = sock, reader
         self._owner_pid = os.getpid()

@@ -4,7 +4,7 @@
 would keep a stopped worker alive forever.
 
 Python cannot kill a thread, so a call that times out or is cancelled keeps running. The worker keeps its slot occupied
-until it ends (see `Assignment.lingering_thread`), so there are never more threads than slots.
+until it ends (see `AssignedAttempt.lingering_thread`), so there are never more threads than slots.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ T = TypeVar("T")
 _Job = tuple[Future[Any], Callable[[], Any]]
 
 
-class CallThreadPool(Executor):
+class FunctionThreadPool(Executor):
     """An executor with up to `max_threads` threads, which are started on demand and never joined."""
 
     def __init__(self, max_threads: int) -> None:

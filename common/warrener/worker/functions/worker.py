@@ -34,17 +34,17 @@ from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.kinds import REGISTRATION_ATTRIBUTE, TaskKind
-from warrener.worker.executor import Assignment, Cancellable
+from warrener.core.task_kinds import REGISTRATION_ATTRIBUTE, TaskKind
+from warrener.worker.executor import AssignedAttempt, Cancellable
 from warrener.worker.functions import process_state
 from warrener.worker.functions.event_loops import CompletionCallback, EventLoopPool
 from warrener.worker.functions.log_capture import capture_output, current_assignment
-from warrener.worker.functions.process_pool import CallProcessPool, FunctionLoadError, ProcessDiedError
-from warrener.worker.functions.thread_pool import CallThreadPool, DedicatedLoopCall, run_in_thread
+from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool, ProcessDiedError
+from warrener.worker.functions.thread_pool import DedicatedLoopCall, FunctionThreadPool, run_in_thread
 from warrener.worker.results import format_exception
 
 if TYPE_CHECKING:
-    from warrener.worker.startup import SlotGroup
+    from warrener.worker.startup import SlotSharingWorkerGroup
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -204,7 +204,7 @@ class Worker:
         return settings
 
     async def serve(
-        self, settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None
+        self, settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
     ) -> None:
         """Serve calls until cancelled.
 
@@ -215,8 +215,8 @@ class Worker:
         """
         from warrener.worker.startup import run_worker
 
-        threads = CallThreadPool(settings.slots)
-        executor = CallExecutor(self, threads)
+        threads = FunctionThreadPool(settings.slots)
+        executor = FunctionCallExecutor(self, threads)
         try:
             with capture_output():
                 await run_worker(settings, broker, executor, apps=(self.app,), slot_group=slot_group)
@@ -246,7 +246,7 @@ def _build_registered_function(
     )
 
 
-class CallExecutor:
+class FunctionCallExecutor:
     """Executes `call` tasks with the functions of one `Worker`. Blocking functions run in `thread_pool`."""
 
     kind = TaskKind.CALL
@@ -257,9 +257,9 @@ class CallExecutor:
         self._blocking: set[str] = set()
         """The coroutine functions that have blocked the shared loop. Each of their calls now gets its own loop."""
         self._loops = EventLoopPool(self._on_loop_blocked)
-        self._processes = CallProcessPool(worker.app, worker.list_modules)
+        self._processes = FunctionProcessPool(worker.app, worker.list_modules)
 
-    async def execute(self, assignment: Assignment) -> Json:
+    async def execute(self, assignment: AssignedAttempt) -> Json:
         body = assignment.dispatch.body
         function = self._worker.functions.get(body.get("function", ""))
         if function is None:
@@ -287,7 +287,7 @@ class CallExecutor:
         except (SystemExit, KeyboardInterrupt) as error:
             raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
 
-    def start(self, assignment: Assignment, ended: CompletionCallback) -> Cancellable | None:
+    def start(self, assignment: AssignedAttempt, ended: CompletionCallback) -> Cancellable | None:
         """Start a call of a coroutine function on the shared loop.
 
         Returns `None` if the call needs `execute` instead.
@@ -304,14 +304,14 @@ class CallExecutor:
             return None
         return self._loops.submit(assignment, partial(function.call, *args, **kwargs), ended)
 
-    async def _run_in_thread(self, assignment: Assignment, call: Callable[[], Any]) -> Any:
+    async def _run_in_thread(self, assignment: AssignedAttempt, call: Callable[[], Any]) -> Any:
         context = copy_context()
         context.run(current_assignment.set, assignment)
         return await run_in_thread(
             self._thread_pool, partial(context.run, call), partial(setattr, assignment, "lingering_thread")
         )
 
-    async def _run_on_dedicated_loop(self, assignment: Assignment, name: str, call: Callable[[], Any]) -> Any:
+    async def _run_on_dedicated_loop(self, assignment: AssignedAttempt, name: str, call: Callable[[], Any]) -> Any:
         assignment.failure_note = (
             f"{name} has blocked its event loop before, so each call runs on a dedicated loop; {_BLOCKING_ADVICE}"
         )
@@ -322,7 +322,7 @@ class CallExecutor:
             own_loop.cancel()
             raise
 
-    async def _run_isolated(self, assignment: Assignment, name: str, args: Json) -> Json:
+    async def _run_isolated(self, assignment: AssignedAttempt, name: str, args: Json) -> Json:
         """Call a function in a subprocess, and return its output.
 
         If the scheduler forced the isolation because earlier attempts killed their workers, and the subprocess dies
@@ -340,7 +340,7 @@ class CallExecutor:
         self._loops.close()
         self._processes.close()
 
-    def _on_loop_blocked(self, assignment: Assignment) -> None:
+    def _on_loop_blocked(self, assignment: AssignedAttempt) -> None:
         name = str(assignment.dispatch.body["function"])
         self._blocking.add(name)
         assignment.failure_note = f"{name} blocks its event loop; {_BLOCKING_ADVICE}"

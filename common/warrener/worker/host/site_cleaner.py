@@ -20,16 +20,16 @@ from typing import Any, TypeVar
 
 import structlog
 
-from warrener.broker.base import Broker, Delivery
+from warrener.broker.base import Broker, BrokerDelivery
 from warrener.core.errors import ForgedMessageError, InvalidMessageError, UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_token
-from warrener.fs.retention import Cleaner, CleanerFactory, Removal, get_default_retention, select_removals
+from warrener.fs.cleanup_policy import Cleaner, CleanerFactory, SelectedRemoval, get_default_retention, select_removals
 from warrener.fs.safe_io import close_on_fork, get_filesystem_time_s, try_lock
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.maintenance.site_cleanup import CleanupStoppedError, SiteCleaner
+from warrener.maintenance.site_cleanup import CleanupStoppedError, LocalSiteCleaner
 from warrener.messages.base import decode
-from warrener.messages.control import RunCompletion, RunCompletionRequest, RunCompletionResponse
+from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
 from warrener.runtime.messaging import request_reply
 
@@ -89,7 +89,7 @@ class PeriodicSiteCleaner:
                 where = str(self._site.root) if open_remote is None else "remote target"
                 log.warning("site cleanup failed, retrying at the next interval", site=where, reason=str(error))
 
-    async def clean(self) -> list[Removal]:
+    async def clean(self) -> list[SelectedRemoval]:
         """Remove unneeded directories, unless another worker is doing so or has just done so.
 
         Raises:
@@ -97,15 +97,15 @@ class PeriodicSiteCleaner:
             UnavailableError: If no scheduler responds.
         """
 
-        def clean_with_lock(thread: _CleanupThread) -> list[Removal]:
+        def clean_with_lock(thread: _CleanupThread) -> list[SelectedRemoval]:
             with _try_cleanup_lock(self._site.root, self._interval_s / 2) as acquired:
                 if not acquired:
                     return []
-                return self._clean(SiteCleaner(self._site, self._build_run_lookup(thread), on_file=thread.step))
+                return self._clean(LocalSiteCleaner(self._site, self._build_run_lookup(thread), on_file=thread.step))
 
         return await _CleanupThread().run(clean_with_lock)
 
-    async def clean_remote(self, open_cleaner: CleanerFactory) -> list[Removal]:
+    async def clean_remote(self, open_cleaner: CleanerFactory) -> list[SelectedRemoval]:
         """Remove unneeded directories from the remote job host.
 
         Raises:
@@ -118,7 +118,7 @@ class PeriodicSiteCleaner:
                 return []
             return await asyncio.wait_for(thread.run(lambda _: self._clean(cleaner)), _REMOTE_TIMEOUT_S)
 
-    def _clean(self, cleaner: Cleaner) -> list[Removal]:
+    def _clean(self, cleaner: Cleaner) -> list[SelectedRemoval]:
         try:
             policy = get_default_retention(self._retention_s, cleaner.get_disk_bytes())
             if policy.free_bytes is not None and cleaner.get_free_bytes() >= policy.free_bytes:
@@ -140,10 +140,12 @@ class PeriodicSiteCleaner:
             log.warning("cannot remove a directory at the site", error=error)
         return done.removed
 
-    def _build_run_lookup(self, thread: _CleanupThread) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletion]]:
+    def _build_run_lookup(
+        self, thread: _CleanupThread
+    ) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletionStatus]]:
         return lambda runs: thread.wait(self._request_run_completions(runs))
 
-    async def _request_run_completions(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
+    async def _request_run_completions(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletionStatus]:
         """Query the schedulers for the runs that have finished. Raises `UnavailableError` if none responds."""
         request = RunCompletionRequest(runs=list(runs), token=new_token(self._rng))
         read = partial(self._parse_verified_reply, request.token)
@@ -157,7 +159,7 @@ class PeriodicSiteCleaner:
             ) from None
         return {completion.run: completion for completion in completions}
 
-    def _parse_verified_reply(self, token: str, delivery: Delivery) -> list[RunCompletion] | None:
+    def _parse_verified_reply(self, token: str, delivery: BrokerDelivery) -> list[RunCompletionStatus] | None:
         """Return the run statuses in a reply, or `None` unless a scheduler signed it and it answers this request."""
         try:
             self._verifier.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))

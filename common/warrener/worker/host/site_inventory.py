@@ -20,9 +20,9 @@ from typing import NamedTuple
 
 import structlog
 
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.fs.safe_io import open_directory, read_regular_file
-from warrener.fs.site import SITE_ID_FILE, SiteLayout
+from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.messages.heartbeats import MAX_CACHED_ENTRIES
 from warrener.scheduling.placement.resources import CACHE_KEY_LENGTH, MIB
 

@@ -12,8 +12,8 @@ from collections.abc import Callable
 import structlog
 
 from warrener.core.clock import Clock
-from warrener.messages.dispatches import SlotLimit
-from warrener.worker.host.load import HostSample, LoadThresholds, LoadThrottle
+from warrener.messages.dispatches import WorkerSlotLimit
+from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds, LoadThrottle
 from warrener.worker.persistence.spool import WorkerStorage
 from warrener.worker.slots import SlotPool
 
@@ -35,7 +35,7 @@ class SlotLimiter:
         clock: Clock,
         *,
         thresholds: Callable[[], LoadThresholds] | None,
-        sample_host: Callable[[], HostSample | None],
+        sample_host: Callable[[], HostLoadSample | None],
         on_change: Callable[[], None],
     ) -> None:
         """Create the limiter. If `thresholds` is `None`, the host's load is ignored."""
@@ -53,7 +53,7 @@ class SlotLimiter:
             self.limit = saved.slots
             self._apply()
 
-    async def apply_limit(self, limit: SlotLimit) -> None:
+    async def apply_limit(self, limit: WorkerSlotLimit) -> None:
         """Apply and save a limit from a scheduler."""
         if limit.slots == self.limit:
             return

@@ -13,8 +13,8 @@ import structlog
 
 from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
 from warrener.core.ids import WorkerName
-from warrener.membership.base import Membership
-from warrener.membership.tags import WorkerTag, format_worker_tag, get_worker_tag_key
+from warrener.membership.base import ClusterMembership
+from warrener.membership.tags import WorkerGossipTag, format_worker_tag, get_worker_tag_key
 
 PUBLISH_INTERVAL_S = 5.0
 """The minimum interval between tag changes. Every change is gossiped to the whole pool."""
@@ -25,7 +25,7 @@ _VERIFY_EVERY_ROUNDS = 6
 log = structlog.get_logger("warrener.worker")
 
 
-class TagPublisher:
+class GossipTagPublisher:
     """Keeps one worker's tag up to date while the worker runs, and removes it at shutdown.
 
     `on_member_name` is called with the local agent's member name each time that name is read.
@@ -33,9 +33,9 @@ class TagPublisher:
 
     def __init__(
         self,
-        membership: Membership,
+        membership: ClusterMembership,
         worker: WorkerName,
-        tag: Callable[[], WorkerTag],
+        tag: Callable[[], WorkerGossipTag],
         on_member_name: Callable[[str | None], None] = lambda _: None,
     ) -> None:
         self._membership, self._worker, self._tag, self._on_member_name = membership, worker, tag, on_member_name

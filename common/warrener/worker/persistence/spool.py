@@ -23,10 +23,10 @@ from pydantic import ValidationError
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.messages.base import InstanceIdText, MessageModel, WorkerNameText
-from warrener.messages.dispatches import SlotLimit
-from warrener.messages.heartbeats import EndedInstance
+from warrener.messages.dispatches import WorkerSlotLimit
+from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptReport, LogChunk
-from warrener.worker.persistence.journal import JournalBuffer, open_journal
+from warrener.worker.persistence.attempt_journal import JournalBuffer, open_journal
 
 _MAX_FILE_BYTES = 16 * 1024 * 1024
 """The maximum size of a spool file, which holds a report and the end of the attempt's log."""
@@ -37,7 +37,7 @@ _WRITER_THREADS = 4
 log = structlog.get_logger("warrener.worker")
 
 
-class SpoolEntry(MessageModel):
+class SpooledReport(MessageModel):
     """An attempt's report as it is stored on the worker's disk until a scheduler acknowledges it.
 
     The log chunks must be sent before the report.
@@ -59,11 +59,11 @@ class WorkerStorage(Protocol):
     A worker uses its spool directory at the site. The simulation replaces that with storage in memory.
     """
 
-    async def load(self) -> Sequence[SpoolEntry]:
+    async def load(self) -> Sequence[SpooledReport]:
         """Return all stored reports."""
         ...
 
-    async def put(self, entries: Sequence[SpoolEntry]) -> None:
+    async def put(self, entries: Sequence[SpooledReport]) -> None:
         """Store reports so that they survive any crash, replacing any earlier entry for the same attempt."""
         ...
 
@@ -71,11 +71,11 @@ class WorkerStorage(Protocol):
         """Delete the reports of these attempts, ignoring those that do not exist."""
         ...
 
-    async def list_instances(self) -> Sequence[EndedInstance]:
+    async def list_instances(self) -> Sequence[EndedWorkerInstance]:
         """Return the saved tokens with which the worker proves that its earlier processes have ended."""
         ...
 
-    async def save_instance(self, instance: EndedInstance) -> None:
+    async def save_instance(self, instance: EndedWorkerInstance) -> None:
         """Save the token with which a later process can prove that this one has ended. A host crash may lose it."""
         ...
 
@@ -84,19 +84,19 @@ class WorkerStorage(Protocol):
         ...
 
     async def open_journal(self) -> JournalBuffer:
-        """Return the buffer for the attempt journal (see `journal.py`). Its content outlives the process."""
+        """Return the buffer for the attempt journal (see `attempt_journal.py`). Its content outlives the process."""
         ...
 
-    async def load_limit(self) -> SlotLimit | None:
+    async def load_limit(self) -> WorkerSlotLimit | None:
         """Return the saved slot limit (see `warrener.worker.host.slot_limiter`), or `None` if there is none."""
         ...
 
-    async def save_limit(self, limit: SlotLimit) -> None:
+    async def save_limit(self, limit: WorkerSlotLimit) -> None:
         """Replace the saved slot limit. It may be lost if the host crashes."""
         ...
 
 
-class DirectorySpool:
+class DirectoryWorkerStorage:
     """Keeps a worker's unacknowledged reports and its other persistent state as files in a directory.
 
     Disk I/O runs in threads, and reports that are stored together share the syncs of the directory.
@@ -105,10 +105,10 @@ class DirectorySpool:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
-    async def load(self) -> Sequence[SpoolEntry]:
+    async def load(self) -> Sequence[SpooledReport]:
         return await asyncio.to_thread(self._load)
 
-    async def put(self, entries: Sequence[SpoolEntry]) -> None:
+    async def put(self, entries: Sequence[SpooledReport]) -> None:
         parts = [entries[first::_WRITER_THREADS] for first in range(min(_WRITER_THREADS, len(entries)))]
         writing = [asyncio.to_thread(self._put, part) for part in parts]
         for done in await asyncio.gather(*writing, return_exceptions=True):
@@ -118,10 +118,10 @@ class DirectorySpool:
     async def delete(self, refs: Sequence[AttemptRef]) -> None:
         await asyncio.to_thread(self._delete, refs)
 
-    async def list_instances(self) -> Sequence[EndedInstance]:
+    async def list_instances(self) -> Sequence[EndedWorkerInstance]:
         return await asyncio.to_thread(self._list_instances)
 
-    async def save_instance(self, instance: EndedInstance) -> None:
+    async def save_instance(self, instance: EndedWorkerInstance) -> None:
         await asyncio.to_thread(self._save_instance, instance)
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
@@ -130,56 +130,56 @@ class DirectorySpool:
     async def open_journal(self) -> JournalBuffer:
         return await asyncio.to_thread(open_journal, self._directory)
 
-    async def load_limit(self) -> SlotLimit | None:
+    async def load_limit(self) -> WorkerSlotLimit | None:
         return await asyncio.to_thread(self._load_limit)
 
-    async def save_limit(self, limit: SlotLimit) -> None:
+    async def save_limit(self, limit: WorkerSlotLimit) -> None:
         await asyncio.to_thread(self._save_limit, limit)
 
-    def _load_limit(self) -> SlotLimit | None:
+    def _load_limit(self) -> WorkerSlotLimit | None:
         path = self._directory / "limit" / "limit.json"
         try:
-            return SlotLimit.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES))
+            return WorkerSlotLimit.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES))
         except FileNotFoundError:
             return None
         except (OSError, ValidationError):  # A scheduler repeats the limit soon.
             _try_unlink(path)
             return None
 
-    def _save_limit(self, limit: SlotLimit) -> None:
+    def _save_limit(self, limit: WorkerSlotLimit) -> None:
         path = self._directory / "limit" / "limit.json"
         if limit.slots is None:
             path.unlink(missing_ok=True)
             return
         _write_model(path, limit)
 
-    def _list_instances(self) -> list[EndedInstance]:
+    def _list_instances(self) -> list[EndedWorkerInstance]:
         found = []
         for path in sorted((self._directory / "instances").glob("*.json")):
             try:
-                found.append(EndedInstance.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES)))
+                found.append(EndedWorkerInstance.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES)))
             # Without the token, that instance's attempts end when their leases expire.
             except (OSError, ValidationError):
                 _try_unlink(path)
         return found
 
-    def _save_instance(self, instance: EndedInstance) -> None:
+    def _save_instance(self, instance: EndedWorkerInstance) -> None:
         _write_model(self._directory / "instances" / f"{instance.instance_id}.json", instance)
 
     def _delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         for instance_id in instance_ids:
             (self._directory / "instances" / f"{instance_id}.json").unlink(missing_ok=True)
 
-    def _load(self) -> list[SpoolEntry]:
+    def _load(self) -> list[SpooledReport]:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         for temp_path in (*self._directory.glob(".*.draft"), *self._directory.glob(".*.warrener-new")):
             _try_unlink(temp_path)  # Left by a crash before the rename, so `put` never returned for this report.
         loaded = (self._read(path) for path in sorted(self._directory.glob("*.json")))
         return [entry for entry in loaded if entry is not None]
 
-    def _read(self, path: Path) -> SpoolEntry | None:
+    def _read(self, path: Path) -> SpooledReport | None:
         try:
-            entry = SpoolEntry.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES))
+            entry = SpooledReport.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES))
         except (OSError, ValidationError) as error:
             self._quarantine_file(path, error)
             return None
@@ -197,7 +197,7 @@ class DirectorySpool:
         except OSError as failure:
             log.error("cannot quarantine the unreadable report", file=str(path), error=str(failure))
 
-    def _put(self, entries: Iterable[SpoolEntry]) -> None:
+    def _put(self, entries: Iterable[SpooledReport]) -> None:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         with open_directory(self._directory) as directory:
             for entry in entries:

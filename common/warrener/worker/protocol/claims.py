@@ -9,10 +9,10 @@ from datetime import timedelta
 from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import Backoff
 from warrener.core.ids import AttemptRef, get_run_shard
-from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite, SchedulerReply
-from warrener.messages.reports import Claim, ClaimBatch
+from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite, SchedulerReplyToWorker
+from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener.runtime.crash_points import crash_point
-from warrener.worker.instance import WorkerInstance
+from warrener.worker.instance import WorkerInstanceContext
 from warrener.worker.models import MAX_INITIAL_SEQUENCE
 
 CLAIM_TIMEOUT_S = 10.0
@@ -36,16 +36,16 @@ class GrantedClaim:
 
 @dataclass(slots=True, eq=False)
 class _PendingClaim:
-    claim: Claim
+    claim: AttemptClaim
     reply: asyncio.Future[GrantedClaim | ClaimRejection]
     sent_s: dict[int, float] = field(default_factory=dict)
     """The send time of each message with this claim, by sequence number. The lease counts from the answered one."""
 
 
-class ClaimClient:
+class AttemptClaimSender:
     """Sends a worker's requests for permission to run attempts (claims), and matches the replies to them."""
 
-    def __init__(self, instance: WorkerInstance) -> None:
+    def __init__(self, instance: WorkerInstanceContext) -> None:
         self._instance = instance
         self._seq = instance.rng.randrange(MAX_INITIAL_SEQUENCE)
         """Sequence numbers start at a random value. Only schedulers see them, and their replies repeat them."""
@@ -58,7 +58,7 @@ class ClaimClient:
         The result is `None` after three unanswered tries. Only one claim per attempt may be pending at a time. The
         caller must drop duplicates.
         """
-        claim = Claim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, token=dispatch.token)
+        claim = AttemptClaim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, token=dispatch.token)
         pending = _PendingClaim(claim, asyncio.get_running_loop().create_future())
         self._pending[dispatch.ref] = pending
         try:
@@ -72,7 +72,7 @@ class ClaimClient:
             self._pending.pop(dispatch.ref, None)
             pending.reply.cancel()
 
-    def handle_reply(self, reply: SchedulerReply) -> None:
+    def handle_reply(self, reply: SchedulerReplyToWorker) -> None:
         """Resolve pending claims with the grants and rejections in a reply, ignoring any that match none."""
         for grant in reply.grants:
             pending = self._pending.get(grant.ref)

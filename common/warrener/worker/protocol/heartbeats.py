@@ -13,21 +13,21 @@ from typing import Literal
 from cachetools import FIFOCache
 
 from warrener.core.concurrency import wait_for_event
-from warrener.core.kinds import TaskKind
-from warrener.messages.dispatches import LeaseExtension, SchedulerReply
+from warrener.core.task_kinds import TaskKind
+from warrener.messages.dispatches import LeaseExtension, SchedulerReplyToWorker
 from warrener.messages.heartbeats import (
     MAX_ENDED_INSTANCES,
-    EndedInstance,
+    DeletedQueueNotice,
+    EndedWorkerInstance,
     Heartbeat,
-    HeldAttempt,
-    LostQueue,
+    HeartbeatAttempt,
 )
 from warrener.worker.host.site_inventory import SiteInventory
 from warrener.worker.host.slot_limiter import SlotLimiter
-from warrener.worker.instance import WorkerDependencies, WorkerInstance
+from warrener.worker.instance import WorkerDependencies, WorkerInstanceContext
 from warrener.worker.models import MAX_INITIAL_SEQUENCE, to_held_attempt, to_progress_report
-from warrener.worker.persistence.instances import ENDED_INSTANCE_ANNOUNCEMENTS, InstanceHistory
-from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.persistence.restart_history import ENDED_INSTANCE_ANNOUNCEMENTS, WorkerRestartHistory
+from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.reports import SpooledReportSender
 from warrener.worker.slots import SlotPool
 
@@ -50,11 +50,11 @@ class HeartbeatSender:
 
     def __init__(
         self,
-        instance: WorkerInstance,
+        instance: WorkerInstanceContext,
         dependencies: WorkerDependencies,
         *,
-        leases: LeaseTracker,
-        history: InstanceHistory,
+        leases: AttemptLeaseTracker,
+        history: WorkerRestartHistory,
         slots: SlotPool,
         slot_limiter: SlotLimiter,
         spooled_reports: SpooledReportSender,
@@ -99,7 +99,7 @@ class HeartbeatSender:
         if sent_s is not None:
             self._leases.extend(extension, sent_s)
 
-    def is_authentic(self, reply: SchedulerReply) -> bool:
+    def is_authentic(self, reply: SchedulerReplyToWorker) -> bool:
         """Return whether a reply really comes from a scheduler.
 
         It must quote the sequence number of a heartbeat, which only schedulers can know.
@@ -153,8 +153,8 @@ class HeartbeatSender:
         return arrived
 
     def _filter_by_instances(
-        self, instances: Sequence[EndedInstance], attempts: Sequence[HeldAttempt]
-    ) -> list[HeldAttempt]:
+        self, instances: Sequence[EndedWorkerInstance], attempts: Sequence[HeartbeatAttempt]
+    ) -> list[HeartbeatAttempt]:
         """Return the attempts that were granted to these instances, without their progress."""
         instance_ids, current_id = {instance.instance_id for instance in instances}, self._instance.identity.instance_id
         return [
@@ -163,7 +163,7 @@ class HeartbeatSender:
             if (held.instance_id or current_id) in instance_ids
         ]
 
-    async def _send(self, attempts: list[HeldAttempt], ended: list[EndedInstance], *, total: int) -> bool:
+    async def _send(self, attempts: list[HeartbeatAttempt], ended: list[EndedWorkerInstance], *, total: int) -> bool:
         self._seq += 1
         self._sent_s[self._seq] = self._instance.clock.uptime_s()
         identity, include_attributes = self._instance.identity, self._include_attributes
@@ -207,15 +207,15 @@ class HeartbeatSender:
             self._include_attributes = False
         return arrived
 
-    def _list_lost_queues(self) -> list[LostQueue]:
+    def _list_lost_queues(self) -> list[DeletedQueueNotice]:
         now_s = self._instance.clock.uptime_s()
         return [
-            LostQueue(task_queue=task_queue, ago_s=now_s - lost_s)
+            DeletedQueueNotice(task_queue=task_queue, ago_s=now_s - lost_s)
             for task_queue, lost_s in self._queues_lost_s.items()
             if now_s - lost_s <= _LOST_QUEUE_REPORT_WINDOW_S
         ]
 
-    def _list_held_attempts(self) -> list[HeldAttempt]:
+    def _list_held_attempts(self) -> list[HeartbeatAttempt]:
         """List the attempts that the worker is responsible for: running ones, and those with unconfirmed results."""
         listed = {held.ref: held for held in self._spooled_reports.iter_held_attempts()}
         for attempt in self._leases.held.values():
@@ -239,7 +239,7 @@ class HeartbeatSender:
         return max(0.1, min(self._leases.get_shortest_lease_s() / 3, self._lease_s / 3, MAX_INTERVAL_S))
 
 
-def _split_into_batches(attempts: list[HeldAttempt]) -> Iterator[list[HeldAttempt]]:
+def _split_into_batches(attempts: list[HeartbeatAttempt]) -> Iterator[list[HeartbeatAttempt]]:
     """Split attempts into lists that each fit into one heartbeat. At least one list is yielded, even if it is empty.
 
     The lists are shorter if the attempts include progress.

@@ -15,9 +15,9 @@ from warrener.core.concurrency import wait_for_event
 from warrener.core.ids import AttemptRef
 from warrener.messages.dispatches import LeaseExtension
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
-from warrener.worker.instance import WorkerInstance
+from warrener.worker.instance import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt
-from warrener.worker.persistence.instances import InstanceHistory
+from warrener.worker.persistence.restart_history import WorkerRestartHistory
 
 log = structlog.get_logger("warrener.worker")
 
@@ -27,10 +27,10 @@ def get_lease_margin_s(lease_s: float) -> float:
     return min(5.0, max(0.5, lease_s / 6))
 
 
-class LeaseTracker:
+class AttemptLeaseTracker:
     """Tracks the leases of the attempts that this worker holds."""
 
-    def __init__(self, instance: WorkerInstance, executor: TaskExecutor, history: InstanceHistory) -> None:
+    def __init__(self, instance: WorkerInstanceContext, executor: TaskExecutor, history: WorkerRestartHistory) -> None:
         self._instance, self._history = instance, history
         self._recoverable_executor = executor if isinstance(executor, RecoverableExecutor) else None
         self._changed = asyncio.Event()

@@ -28,7 +28,7 @@ from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import get_run_shard
 from warrener.messages.base import split_into_batches
 from warrener.messages.reports import LogBatch, LogChunk
-from warrener.worker.instance import WorkerInstance
+from warrener.worker.instance import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt
 
 Stream = Literal["stdout", "stderr"]
@@ -117,7 +117,7 @@ class LogSender:
     The log of a function call that runs without a lease is held back until the call ends.
     """
 
-    def __init__(self, instance: WorkerInstance) -> None:
+    def __init__(self, instance: WorkerInstanceContext) -> None:
         self._instance = instance
         self._buffers: dict[int, _LogBuffer] = {}
         self._buffered_chars = 0

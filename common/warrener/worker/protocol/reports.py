@@ -21,13 +21,13 @@ from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import wait_for_event
 from warrener.core.ids import AttemptRef, InstanceId, get_run_shard
 from warrener.messages.base import split_into_batches
-from warrener.messages.heartbeats import HeldAttempt
+from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import AttemptReport, LogChunk, ReportBatch
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
-from warrener.worker.instance import WorkerInstance
+from warrener.worker.instance import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, DispatchDelivery, ack_finished_deliveries, to_held_attempt
-from warrener.worker.persistence.spool import SpoolEntry, WorkerStorage
+from warrener.worker.persistence.spool import SpooledReport, WorkerStorage
 from warrener.worker.protocol.log_sender import LogSender, count_chars
 
 MAX_REPORTS_PER_BATCH = 200
@@ -40,14 +40,14 @@ The dispatches that it has already accepted still run.
 """
 
 
-class DirectReportSender:
+class DirectCallReportSender:
     """Sends the results of function calls that ran without a claim, in batches and without storing them on disk.
 
     `on_confirmed` is called for each attempt once the broker has confirmed its report.
     """
 
     def __init__(
-        self, instance: WorkerInstance, log_sender: LogSender, on_confirmed: Callable[[ActiveAttempt], None]
+        self, instance: WorkerInstanceContext, log_sender: LogSender, on_confirmed: Callable[[ActiveAttempt], None]
     ) -> None:
         self._instance, self._log_sender, self._on_confirmed = instance, log_sender, on_confirmed
         self._waiting: dict[int, list[ActiveAttempt]] = {}
@@ -162,7 +162,7 @@ log = structlog.get_logger("warrener.worker")
 
 @dataclass(slots=True, eq=False)
 class _PendingReport:
-    spooled: SpoolEntry
+    spooled: SpooledReport
     size_bytes: int
     tries: int = 0
     due_s: float = 0.0
@@ -178,7 +178,7 @@ class SpooledReportSender:
     """
 
     def __init__(
-        self, instance: WorkerInstance, spool: WorkerStorage, executor: TaskExecutor, log_sender: LogSender
+        self, instance: WorkerInstanceContext, spool: WorkerStorage, executor: TaskExecutor, log_sender: LogSender
     ) -> None:
         self._instance, self._spool, self._executor, self._log_sender = instance, spool, executor, log_sender
         self._entries: dict[AttemptRef, _PendingReport] = {}
@@ -194,7 +194,7 @@ class SpooledReportSender:
     def __contains__(self, ref: AttemptRef) -> bool:
         return ref in self._entries
 
-    def iter_held_attempts(self) -> Iterator[HeldAttempt]:
+    def iter_held_attempts(self) -> Iterator[HeartbeatAttempt]:
         """Yield a heartbeat entry for each finished attempt whose report no scheduler has acknowledged yet."""
         for ref, entry in self._entries.items():
             yield to_held_attempt(ref, entry.spooled.report.token, entry.spooled.instance_id, self._instance.identity)
@@ -215,7 +215,7 @@ class SpooledReportSender:
 
         `instance_id` identifies the worker process to which the attempt was granted.
         """
-        spooled = SpoolEntry(
+        spooled = SpooledReport(
             worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
         )
         entry = _PendingReport(spooled, size_bytes, log_chunks=log_chunks)

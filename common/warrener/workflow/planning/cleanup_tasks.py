@@ -12,9 +12,9 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import JsonPath, Problem
-from warrener.scheduling.graph import find_downstream
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_FINISHED, ON_STARTED
 from warrener.workflow.planning.graph import TaskEdges
 from warrener.workflow.spec.task import TaskSpec
@@ -26,7 +26,7 @@ _MAX_SEARCH_STEPS = 2_000_000
 
 
 def add_cleanup_edges(
-    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[Problem]
+    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[ValidationProblem]
 ) -> tuple[Sequence[TaskSpec], Sequence[TaskEdges]]:
     """Add the implicit dependencies of cleanup tasks to the task graph, and return the updated tasks and edges."""
     if not any(task.cleanup_of for task in tasks):
@@ -46,14 +46,14 @@ def add_cleanup_edges(
     earlier = _find_preceding_cleanups(edges, successors, cleanups)
     if earlier is None:
         message = "there are too many paths between the tasks that have cleanups to determine the cleanup order"
-        problems.append(Problem(("tasks",), f"{message}; merge some of the cleanup tasks"))
+        problems.append(ValidationProblem(("tasks",), f"{message}; merge some of the cleanup tasks"))
         return tasks, edges
     edge_count = sum(len(successors[subject]) + len(earlier[subject]) for subject in cleanups.values())
     if edge_count > _MAX_CLEANUP_EDGES:
         message = (
             f"the cleanup tasks have {edge_count:,} dependencies in total, and the maximum is {_MAX_CLEANUP_EDGES:,}"
         )
-        problems.append(Problem(("tasks",), f"{message}; merge some of them"))
+        problems.append(ValidationProblem(("tasks",), f"{message}; merge some of them"))
         return tasks, edges
     all_edges, all_tasks = list(edges), list(tasks)
     for n, subject in cleanups.items():
@@ -96,7 +96,7 @@ def _find_preceding_cleanups(
     return earlier
 
 
-def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[str]) -> Iterator[Problem]:
+def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[str]) -> Iterator[ValidationProblem]:
     """Yield a problem for each task that uses `cache` although it is a cleanup task or has one.
 
     A cache hit would skip the cleanup, or would reuse something that has already been cleaned up.
@@ -114,40 +114,42 @@ def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[
         else:
             continue
         if "cache" in task.data:
-            yield Problem((*task.task_path, "cache"), f"{reason}; remove cache from this task")
+            yield ValidationProblem((*task.task_path, "cache"), f"{reason}; remove cache from this task")
         elif task.kind is TaskKind.WORKFLOW and task.spec["name"] in cached_workflows:
             advice = "move the cached task out of that workflow, or remove its cache"
-            yield Problem(
+            yield ValidationProblem(
                 (*task.task_path, "workflow"), f"the sub-workflow has a task with cache, and {reason}; {advice}"
             )
 
 
-def _find_unknown_targets(tasks: Sequence[TaskSpec], numbers: Mapping[str, int]) -> Iterator[Problem]:
+def _find_unknown_targets(tasks: Sequence[TaskSpec], numbers: Mapping[str, int]) -> Iterator[ValidationProblem]:
     for task in tasks:
         if task.cleanup_of is not None and task.cleanup_of not in numbers:
-            yield Problem(
+            yield ValidationProblem(
                 _get_cleanup_path(task), f"there is no task '{task.cleanup_of[:80]}'", task.cleanup_of, numbers
             )
 
 
 def _validate_cleanups(
     tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], cleanups: Mapping[int, int]
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield the problems of cleanup tasks, and of tasks that depend on them."""
     for n, target in cleanups.items():
         task, subject = tasks[n], tasks[target]
         if target in cleanups or subject.policy.is_finally:
-            yield Problem(
+            yield ValidationProblem(
                 _get_cleanup_path(task),
                 f"'{subject.name}' is itself a cleanup or finally task, so it cannot have a cleanup",
             )
         if edges[n].keys() - {target} or task.needs:
-            yield Problem(
+            yield ValidationProblem(
                 task.task_path, f"a cleanup task starts automatically after '{subject.name}' and cannot have needs"
             )
     for n, task_edges in enumerate(edges):
         for need in task_edges.keys() & cleanups.keys():
-            yield Problem(tasks[n].task_path, f"cannot depend on '{tasks[need].name}', which is a cleanup task")
+            yield ValidationProblem(
+                tasks[n].task_path, f"cannot depend on '{tasks[need].name}', which is a cleanup task"
+            )
 
 
 def _get_cleanup_path(task: TaskSpec) -> JsonPath:

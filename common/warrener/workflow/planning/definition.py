@@ -18,10 +18,10 @@ from typing import Any, TypeVar
 from warrener.core.caches import cache_by_text
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
-from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.validation import (
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.validation_messages import (
     JsonPath,
-    Problem,
+    ValidationProblem,
     describe_value,
     find_non_json,
     format_location,
@@ -35,7 +35,7 @@ from warrener.workflow.planning.cleanup_tasks import add_cleanup_edges, find_cac
 from warrener.workflow.planning.file_conflicts import find_file_conflicts
 from warrener.workflow.planning.graph import (
     TaskEdges,
-    TaskReferences,
+    TaskTemplateReferences,
     build_edges,
     collect_references,
     compute_reachability,
@@ -47,7 +47,7 @@ from warrener.workflow.planning.graph import (
 from warrener.workflow.planning.plan import (
     ParsedForEach,
     ParsedTask,
-    RunContext,
+    RunAttributes,
     RunPlan,
     TaskPlan,
     plan_tasks,
@@ -67,8 +67,8 @@ from warrener.workflow.planning.sub_workflows import (
 )
 from warrener.workflow.planning.unresolved_spec import validate_spec
 from warrener.workflow.spec import workflow as fields
-from warrener.workflow.spec.data import split_map_data
-from warrener.workflow.spec.external import has_external_jobs
+from warrener.workflow.spec.data_fields import split_map_data
+from warrener.workflow.spec.external_jobs import has_external_jobs
 from warrener.workflow.spec.params import ParamSpec, resolve_params
 from warrener.workflow.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
 from warrener.workflow.spec.secrets import extract_secrets, validate_secret_params
@@ -77,7 +77,7 @@ from warrener.workflow.spec.template_checks import find_constant_date_formats, f
 from warrener.workflow.spec.triggers import find_self_loops, parse_trigger
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import RUN_FIELDS, TemplateReferences
-from warrener.workflow.templates.filters import EvaluationBudget, TemplateError, check_cpu_limit
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, check_cpu_limit
 
 T = TypeVar("T")
 
@@ -131,7 +131,7 @@ class WorkflowDefinition:
     """
     classes: frozenset[str]
     """The task classes that its tasks and sub-workflows use."""
-    concurrency: fields.ConcurrencySpec | None
+    concurrency: fields.RunConcurrencySpec | None
     uses_cache: bool
     """Whether any of its tasks has `cache`, including the tasks of sub-workflows."""
     unbounded_groups: frozenset[str]
@@ -166,7 +166,7 @@ class WorkflowDefinition:
             raise InvalidWorkflowError(format_problems(problems, locate))
         text = dump_json_unicode(dict(definition))
         if add_converters and has_external_jobs(definition) and not fields.get_size_error(text):
-            from warrener.workflow.planning.converters import insert_converters
+            from warrener.workflow.planning.converter_insertion import insert_converters
 
             text = dump_json_unicode(definition := insert_converters(json.loads(text), problems))
             if problems:
@@ -181,7 +181,7 @@ class WorkflowDefinition:
             raise InvalidWorkflowError([f"{locate(('workflows',))}: {message}"])
         if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
             return _parse_cached(text)
-        return _parse_definition(json.loads(text), locate, EvaluationBudget())
+        return _parse_definition(json.loads(text), locate, TemplateCostBudget())
 
     @classmethod
     def parse_json(cls, text: str) -> WorkflowDefinition:
@@ -203,7 +203,7 @@ class WorkflowDefinition:
         return [task.plan for task in self._tasks]
 
     def plan(
-        self, params: Mapping[str, Json], *, run: RunContext, eval_budget: EvaluationBudget | None = None
+        self, params: Mapping[str, Json], *, run: RunAttributes, eval_budget: TemplateCostBudget | None = None
     ) -> RunPlan:
         """Build the plan of a run. The cost of planning is added to `eval_budget`.
 
@@ -212,7 +212,7 @@ class WorkflowDefinition:
         """
         filled = resolve_params(self.params, params)
         context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
-        eval_budget = eval_budget or EvaluationBudget()
+        eval_budget = eval_budget or TemplateCostBudget()
         with _wrap_template_errors():
             tasks, size = plan_tasks(self._tasks, context, run.priority, eval_budget)
         if any(use.name.endswith("*") for use in self.limits):
@@ -220,7 +220,7 @@ class WorkflowDefinition:
         return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
 
     def build_sub_workflow(
-        self, task: str, workflow: str, params: Mapping[str, Json], run: RunContext, eval_budget: EvaluationBudget
+        self, task: str, workflow: str, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
     ) -> WorkflowDefinition:
         """Return the definition for the child run of a task, including the settings that the child run inherits.
 
@@ -247,7 +247,9 @@ class WorkflowDefinition:
         inner = apply_inheritance(self.definition, raw_task, self.children[workflow].definition, resolve)
         return WorkflowDefinition.load_stored(dump_json(inner))
 
-    def get_concurrency_key(self, params: Mapping[str, Json], run: RunContext, eval_budget: EvaluationBudget) -> str:
+    def get_concurrency_key(
+        self, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
+    ) -> str:
         """Render the `concurrency` key for a run that has no ID yet. Raise `InvalidWorkflowError` on failure."""
         assert self.concurrency is not None
         run_fields = {name: value for name, value in self._get_run_fields(run).items() if name != "id"}
@@ -255,22 +257,22 @@ class WorkflowDefinition:
             self.concurrency.key, {"params": resolve_params(self.params, params), "run": run_fields}, eval_budget
         )
 
-    def find_static_problems(self) -> list[Problem]:
+    def find_static_problems(self) -> list[ValidationProblem]:
         """Return the errors in `when` conditions and `for_each` lists that do not depend on a run's parameters."""
-        eval_budget = EvaluationBudget()
+        eval_budget = TemplateCostBudget()
         problems = validate_constant_conditions(self._tasks, eval_budget)
         for name, child in self.children.items():
             child_problems = validate_constant_conditions(child._tasks, eval_budget)  # noqa: SLF001
             problems += [replace(problem, path=("workflows", name, *problem.path)) for problem in child_problems]
         return problems
 
-    def _get_run_fields(self, run: RunContext) -> dict[str, Json]:
+    def _get_run_fields(self, run: RunAttributes) -> dict[str, Json]:
         timestamp = run.logical_time.astimezone(UTC).isoformat() if run.logical_time else None
         return dict(zip(RUN_FIELDS, (run.id, timestamp, run.owner, self.name), strict=True))
 
 
 def _parse_text(text: str, *, accepted: bool = False) -> WorkflowDefinition:
-    return _parse_definition(json.loads(text), format_location, EvaluationBudget(), accepted=accepted)
+    return _parse_definition(json.loads(text), format_location, TemplateCostBudget(), accepted=accepted)
 
 
 _parse_cached = cache_by_text(_parse_text, capacity_chars=_CACHE_CAPACITY_CHARS)
@@ -284,7 +286,7 @@ _parse_json_cached = cache_by_text(
 def _parse_definition(
     definition: dict[str, Any],
     locate: Callable[[JsonPath], str],
-    eval_budget: EvaluationBudget,
+    eval_budget: TemplateCostBudget,
     parsed_children: Mapping[str, WorkflowDefinition] | None = None,
     *,
     accepted: bool = False,
@@ -298,7 +300,7 @@ def _parse_definition(
         parsed_children: For a sub-workflow, the sub-workflows that have already been validated.
         accepted: Whether to skip the checks that the definition has already passed at submission.
     """
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     inner, child_errors = definition.get("workflows") or {}, list[str]()
     if parsed_children is None:
         bodies = propagate_code(inner, definition.get("code"), problems)
@@ -316,14 +318,16 @@ def _parse_definition(
         )
     # A child run with a concurrency key could end up waiting for its parent.
     problems.extend(
-        Problem(("workflows", name, "concurrency"), "allowed only in the top-level workflow; use limits instead")
+        ValidationProblem(
+            ("workflows", name, "concurrency"), "allowed only in the top-level workflow; use limits instead"
+        )
         for name, child in children.items()
         if child.concurrency is not None
     )
     total_tasks = _count_total_tasks(tasks, children)
     if parsed_children is None and total_tasks > MAX_TOTAL_TASKS and not accepted:
         message = f"the workflow has {total_tasks:,} tasks including its sub-workflows"
-        problems.append(Problem(("workflows",), f"{message}; the maximum is {MAX_TOTAL_TASKS:,}"))
+        problems.append(ValidationProblem(("workflows",), f"{message}; the maximum is {MAX_TOTAL_TASKS:,}"))
     if problems or child_errors or workflow is None:
         raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
     policies = [task.plan.policy for task in tasks]
@@ -350,12 +354,16 @@ def _parse_definition(
 
 
 def _validate_schedule_and_trigger(
-    definition: Mapping[str, Json], workflow: fields.WorkflowSpec | None, problems: list[Problem], *, is_inner: bool
+    definition: Mapping[str, Json],
+    workflow: fields.WorkflowSpec | None,
+    problems: list[ValidationProblem],
+    *,
+    is_inner: bool,
 ) -> None:
     """Validate the schedule and the event trigger of a workflow."""
     if is_inner:
         outer = (name for name in ("schedule", "on", "datasets") if name in definition)
-        problems.extend(Problem((name,), "allowed only in the top-level workflow") for name in outer)
+        problems.extend(ValidationProblem((name,), "allowed only in the top-level workflow") for name in outer)
         return
     if (schedule := parse_schedule(definition, problems)) is not None and workflow is not None:
         problems.extend(validate_schedule_params(schedule, workflow.params))
@@ -405,9 +413,9 @@ def _get_case_order(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
 
 def _parse_sub_workflows(
     bodies: Json,
-    problems: list[Problem],
+    problems: list[ValidationProblem],
     locate: Callable[[JsonPath], str],
-    eval_budget: EvaluationBudget,
+    eval_budget: TemplateCostBudget,
     *,
     accepted: bool,
 ) -> tuple[dict[str, WorkflowDefinition], list[str]]:
@@ -444,16 +452,16 @@ def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, Workf
 
 def _validate_sub_workflow_task(
     task: TaskSpec, children: Mapping[str, WorkflowDefinition], inner: Container[str], groups: Mapping[str, int]
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield the problems of a sub-workflow task. `inner` names all sub-workflows, including the invalid ones."""
     name = task.spec["name"]
     if name in inner and name not in children:
-        yield Problem(
+        yield ValidationProblem(
             (*task.task_path, "workflow"), f"the sub-workflow {format_name(name)} is invalid; see the other errors"
         )
     elif name not in children:
         message = f"there is no workflow {describe_value(name).removeprefix('the text ')} in workflows:"
-        yield Problem((*task.task_path, "workflow"), message, str(name), children)
+        yield ValidationProblem((*task.task_path, "workflow"), message, str(name), children)
     else:
         yield from validate_call_params(task.spec["params"], children[name].params, (*task.task_path, "params"))
         for group in sorted(children[name].unbounded_groups & groups.keys())[:1]:
@@ -462,12 +470,12 @@ def _validate_sub_workflow_task(
                 "whose max does not apply to sub-workflows"
             )
             advice = "give the sub-workflow its own entry in groups:, or use a limit that both workflows share"
-            yield Problem((*task.task_path, "workflow"), f"{message}; {advice}")
+            yield ValidationProblem((*task.task_path, "workflow"), f"{message}; {advice}")
 
 
 def _parse_tasks(
     workflow: fields.WorkflowSpec,
-    problems: list[Problem],
+    problems: list[ValidationProblem],
     children: Mapping[str, WorkflowDefinition],
     inner: Container[str],
 ) -> tuple[ParsedTask, ...]:
@@ -507,7 +515,7 @@ def _parse_tasks(
     return tuple(_bind_task(shared, n, tasks[n].name, all_edges[n]) for n, shared in enumerate(parsed))
 
 
-def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[Problem]) -> list[T]:
+def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[ValidationProblem]) -> list[T]:
     """Return `build(n)` for the number `n` of each task.
 
     Tasks that have the same spec object reuse the first result, unless building it added problems.
@@ -532,7 +540,11 @@ def _bind_task(shared: ParsedTask, n: int, name: str, edges: TaskEdges) -> Parse
 
 
 def _parse_task(
-    n: int, task: TaskSpec, task_refs: TaskReferences, numbers: Mapping[str, int], problems: list[Problem]
+    n: int,
+    task: TaskSpec,
+    task_refs: TaskTemplateReferences,
+    numbers: Mapping[str, int],
+    problems: list[ValidationProblem],
 ) -> ParsedTask:
     spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
     is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data

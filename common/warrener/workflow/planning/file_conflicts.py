@@ -15,9 +15,9 @@ from itertools import combinations, islice, product
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
-from warrener.core.kinds import TaskKind
-from warrener.core.posix import normalize_path
-from warrener.core.validation import Problem, has_scheme
+from warrener.core.shell_and_paths import normalize_path
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import ValidationProblem, has_scheme
 from warrener.scheduling.joins import ON_CASE, ON_SUCCEEDED, JoinMode
 from warrener.workflow.planning.graph import Reachability, TaskEdges, are_mutually_exclusive
 from warrener.workflow.spec.task import TaskSpec
@@ -41,15 +41,15 @@ def find_file_conflicts(
     edges: Sequence[TaskEdges],
     reachability: Sequence[Reachability] | None,
     groups: Mapping[str, int],
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield a problem for each file that another task, or another item of the same task, may use concurrently."""
-    graph = _TaskGraph(tasks, edges, reachability, groups)
+    graph = _TaskConcurrencyAnalyzer(tasks, edges, reachability, groups)
     yield from _find_embedded_conflicts(graph)
     yield from _find_staging_conflicts(graph)
     yield from _find_output_conflicts(graph)
 
 
-def _find_output_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
+def _find_output_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[ValidationProblem]:
     """Yield a problem for each declared output of a job that overlaps with an input or output of a concurrent job."""
     files = list(dict.fromkeys(file for n, task in enumerate(graph.tasks) for file in _iter_file_uses(n, task)))
     if graph.reachability is None or not any(file.is_output for file in files):
@@ -57,7 +57,7 @@ def _find_output_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
     for file in files:
         task = graph.tasks[file.n]
         if file.is_output and graph.has_concurrent_items(task):
-            yield Problem((*task.spec_path, "outputs"), _format_item_conflict(task, file.text))
+            yield ValidationProblem((*task.spec_path, "outputs"), _format_item_conflict(task, file.text))
     ordering = _TaskOrdering(graph.edges)
     for writer, file in islice(_iter_overlapping_pairs(files), _MAX_SEARCH_STEPS):
         if ordering.is_exhausted:
@@ -68,7 +68,9 @@ def _find_output_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
                 f"'{first.name}' may write {writer.text} at the same time; "
                 "make one of the two tasks depend on the other"
             )
-            yield Problem((*other.spec_path, "outputs" if file.is_output else "inputs"), f"{file.text}: {message}")
+            yield ValidationProblem(
+                (*other.spec_path, "outputs" if file.is_output else "inputs"), f"{file.text}: {message}"
+            )
 
 
 def _get_item_name(task: TaskSpec) -> str:
@@ -88,14 +90,14 @@ def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
                 yield _FileUse(n, normalize_path(text), field == "outputs")
 
 
-def _find_staging_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
+def _find_staging_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[ValidationProblem]:
     """Yield a problem for each file that stage tasks, or the items of one task, would copy from different sources."""
     writers: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for n, task in enumerate(graph.tasks):
         for source, to in _iter_staged_files(task):
             varies = TEMPLATE_OPEN in source and _get_item_name(task) in compile_template(source).references.names
             if varies and graph.has_concurrent_items(task):
-                yield Problem(task.spec_path, _format_item_conflict(task, to))
+                yield ValidationProblem(task.spec_path, _format_item_conflict(task, to))
             writers[to][source].append(n)
     if graph.reachability is None:
         return
@@ -109,7 +111,7 @@ def _find_staging_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
     for to, (n, m) in islice(candidates, _MAX_SEARCH_STEPS):
         if n != m and graph.may_overlap(n, m, ordering):
             message = f"'{graph.tasks[n].name}' may stage another file to {to} at the same time"
-            yield Problem(graph.tasks[m].spec_path, f"{message}; use different destinations")
+            yield ValidationProblem(graph.tasks[m].spec_path, f"{message}; use different destinations")
 
 
 def _iter_staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
@@ -129,7 +131,7 @@ def _iter_staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
             yield source, to if has_scheme(to) else normalize_path(to)
 
 
-def _find_embedded_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
+def _find_embedded_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[ValidationProblem]:
     """Yield a problem for each inline file of a job (`files`) that another task could overwrite while the job runs."""
     tasks, ordering, pairs = graph.tasks, None, 0
     for path, embedded, outputs in _find_contested_paths(tasks):
@@ -147,7 +149,7 @@ def _find_embedded_conflicts(graph: _TaskGraph) -> Iterator[Problem]:
                     f"'{other.name}' may write a different {path} to the run directory while this task runs; "
                     "rename one of the files, or declare `outputs` to give this task its own directory"
                 )
-                yield Problem((*first.spec_path, "files", path), message)
+                yield ValidationProblem((*first.spec_path, "files", path), message)
                 break
 
 
@@ -205,7 +207,7 @@ def _iter_overlapping_pairs(files: Sequence[_FileUse]) -> Iterator[tuple[_FileUs
                     yield (file, other) if file.is_output else (other, file)
 
 
-class _TaskGraph(NamedTuple):
+class _TaskConcurrencyAnalyzer(NamedTuple):
     """Determines which tasks can run at the same time. `reachability` is None if the graph is too large to analyze."""
 
     tasks: Sequence[TaskSpec]

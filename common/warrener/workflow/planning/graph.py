@@ -12,16 +12,16 @@ from graphlib import TopologicalSorter
 from typing import Any, NamedTuple
 
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, format_name
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, format_name
 from warrener.scheduling.joins import ON_CASE, ON_EACH, ON_FINISHED, ON_SUCCEEDED, JoinMode
 from warrener.workflow.spec import workflow as fields
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
-from warrener.workflow.spec.data import iter_data_templates
-from warrener.workflow.spec.kinds import LITERAL_FIELDS
+from warrener.workflow.spec.data_fields import iter_data_templates
 from warrener.workflow.spec.params import ParamSpec, validate_param_value
 from warrener.workflow.spec.secrets import find_misplaced_secrets
 from warrener.workflow.spec.task import TaskSpec
+from warrener.workflow.spec.task_kinds import LITERAL_FIELDS
 from warrener.workflow.templates.compiler import (
     Template,
     TemplateReferences,
@@ -50,18 +50,20 @@ Skipping the analysis is harmless: it only leaves tasks undetected that would al
 """
 
 
-def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) -> Iterator[Problem]:
+def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) -> Iterator[ValidationProblem]:
     """Yield a problem if an edge depends on a case that the upstream task does not have."""
     on, _, cases = condition.partition(":")
     if on != ON_CASE or not upstream.spec:
         return
     if upstream.kind is not TaskKind.SWITCH:
-        yield Problem(path, f"'{upstream.name}' is not a switch, so it has no cases; use on: succeeded, failed or done")
+        yield ValidationProblem(
+            path, f"'{upstream.name}' is not a switch, so it has no cases; use on: succeeded, failed or done"
+        )
         return
     names = _list_cases(upstream)
     for case in cases.split(","):
         if case not in names:
-            yield Problem(path, f"the switch '{upstream.name}' has no case '{case[:80]}'", case, names)
+            yield ValidationProblem(path, f"the switch '{upstream.name}' has no case '{case[:80]}'", case, names)
 
 
 def _list_cases(switch: TaskSpec) -> list[str]:
@@ -70,7 +72,7 @@ def _list_cases(switch: TaskSpec) -> list[str]:
 
 
 def compute_reachability(
-    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[Problem]
+    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[ValidationProblem]
 ) -> Sequence[Reachability] | None:
     """For each task, return the outcomes that its upstream tasks must have for it to run.
 
@@ -109,7 +111,7 @@ def compute_reachability(
                     f"the task would always be skipped: {named} are mutually exclusive branches of "
                     f"'{tasks[fork].name}'; to run after whichever branch is taken, set join: none_failed"
                 )
-                problems.append(Problem(tasks[n].task_path, message))
+                problems.append(ValidationProblem(tasks[n].task_path, message))
                 reachability[n] = {}
                 break
     return reachability
@@ -148,10 +150,10 @@ def _union_reachability(first: Reachability, second: Reachability) -> Reachabili
 
 def validate_finally_tasks(
     tasks: Sequence[TaskSpec], finally_tasks: Collection[str], edges: Sequence[TaskEdges]
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Check that `finally` tasks depend only on each other, and that no other task depends on them."""
     if finally_tasks and len(finally_tasks) == len(tasks):
-        yield Problem(("finally",), "all tasks are in finally; at least one must be a regular task")
+        yield ValidationProblem(("finally",), "all tasks are in finally; at least one must be a regular task")
     for task, task_edges in zip(tasks, edges, strict=True) if finally_tasks else ():
         is_finally = task.name in finally_tasks
         for need in task_edges:
@@ -161,9 +163,11 @@ def validate_finally_tasks(
                     "a finally task starts after all regular tasks have finished, "
                     f"so it cannot depend on '{upstream_name}'"
                 )
-                yield Problem(task.task_path, f"{message}; use tasks.NAME.state in its when condition instead")
+                yield ValidationProblem(
+                    task.task_path, f"{message}; use tasks.NAME.state in its when condition instead"
+                )
             elif not is_finally and upstream_name in finally_tasks:
-                yield Problem(
+                yield ValidationProblem(
                     task.task_path,
                     f"cannot depend on the finally task '{upstream_name}'; add this task to finally too",
                 )
@@ -212,7 +216,7 @@ def list_spec_templates(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath
     ]
 
 
-class TaskReferences(NamedTuple):
+class TaskTemplateReferences(NamedTuple):
     """The names that a task's templates refer to, and the names that its `for_each` item sources refer to."""
 
     task: TemplateReferences
@@ -220,8 +224,8 @@ class TaskReferences(NamedTuple):
 
 
 def collect_references(
-    task: TaskSpec, workflow: fields.WorkflowSpec, numbers: Mapping[str, int], problems: list[Problem]
-) -> TaskReferences:
+    task: TaskSpec, workflow: fields.WorkflowSpec, numbers: Mapping[str, int], problems: list[ValidationProblem]
+) -> TaskTemplateReferences:
     """Return the names that a task's templates and expressions refer to. Invalid names are added to `problems`."""
     for_each = task.for_each
     variables = (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else (for_each.name,)
@@ -231,9 +235,9 @@ def collect_references(
     problems.extend(_validate_retry_changes(task, found, workflow.params))
     if "cache" in task.data and (found.attempt or task.policy.retry.change):
         message = "a cached task must be the same in every attempt; do not use attempt or retry.change with cache"
-        problems.append(Problem((*task.task_path, "cache"), message))
+        problems.append(ValidationProblem((*task.task_path, "cache"), message))
     if for_each is None:
-        return TaskReferences(found)
+        return TaskTemplateReferences(found)
     for_each_path = (*task.task_path, "for_each")
     sources = [
         ((*for_each_path, "over"), for_each.over),
@@ -243,7 +247,7 @@ def collect_references(
     items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files.items()]
     listed = iter_strings(for_each.templated_lists, for_each_path)
     items += [(path, text, compile_template) for path, text in listed if "{{" in text]
-    return TaskReferences(found, _collect_template_references(items, workflow, numbers, problems))
+    return TaskTemplateReferences(found, _collect_template_references(items, workflow, numbers, problems))
 
 
 _TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]
@@ -268,7 +272,7 @@ def _collect_template_references(
     texts: Sequence[_TemplateSource],
     workflow: fields.WorkflowSpec,
     numbers: Mapping[str, int],
-    problems: list[Problem],
+    problems: list[ValidationProblem],
     *extra_names: str,
 ) -> TemplateReferences:
     """Return the names that the templates refer to. `extra_names` are valid in addition to the standard names."""
@@ -277,16 +281,16 @@ def _collect_template_references(
         if len(problems) > MAX_PROBLEMS:
             break
         if error_text := get_statement_error(text):
-            problems.append(Problem(path, error_text))
+            problems.append(ValidationProblem(path, error_text))
         elif "{{" in text or compile_text is compile_expression:
             try:
                 references = compile_text(text).references
             except TemplateError as problem:
-                problems.append(Problem(path, str(problem)))
+                problems.append(ValidationProblem(path, str(problem)))
                 continue
             problems.extend(_find_unknown_names(references, path, workflow.params, numbers))
             problems.extend(
-                Problem(path, format_unknown_name(name, extra_names))
+                ValidationProblem(path, format_unknown_name(name, extra_names))
                 for name in sorted(references.names - {*extra_names})
             )
             problems.extend(find_misplaced_secrets(references.params, path, text, workflow.params))
@@ -308,15 +312,15 @@ def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
 
 def _validate_retry_changes(
     task: TaskSpec, references: TemplateReferences, params: Mapping[str, ParamSpec]
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield the problems of `retry.change`, which overrides parameters for retries."""
     for cause, values in task.policy.retry.change.items():
         for name, value in values.items():
             path = (*task.task_path, "retry", "change", cause, name)
             if name not in params:
-                yield Problem(path, "the workflow has no such parameter", name, params)
+                yield ValidationProblem(path, "the workflow has no such parameter", name, params)
             elif references.params.isdisjoint({name, "*"}):
-                yield Problem(
+                yield ValidationProblem(
                     path, f"no template of the task uses params.{name}, so changing it would not affect the retry"
                 )
             else:
@@ -325,14 +329,14 @@ def _validate_retry_changes(
 
 def _find_unknown_names(
     references: TemplateReferences, path: JsonPath, params: Mapping[str, Any], numbers: Mapping[str, int]
-) -> list[Problem]:
+) -> list[ValidationProblem]:
     unknown_params = [
-        Problem(path, f"params.{name}: the workflow has no such parameter", name, params)
+        ValidationProblem(path, f"params.{name}: the workflow has no such parameter", name, params)
         for name in sorted(references.params)
         if name not in params and name != "*"
     ]
     return unknown_params + [
-        Problem(path, f"tasks.{name}: the workflow has no such task", name, numbers)
+        ValidationProblem(path, f"tasks.{name}: the workflow has no such task", name, numbers)
         for name in sorted(references.tasks)
         if name not in numbers
     ]
@@ -340,7 +344,7 @@ def _find_unknown_names(
 
 def build_edges(
     task: TaskSpec, references: TemplateReferences, workflow: fields.WorkflowSpec, numbers: Mapping[str, int],
-    problems: list[Problem],
+    problems: list[ValidationProblem],
 ) -> TaskEdges:  # fmt: skip
     """Return the upstream tasks of a task in numerical order, each with the condition of its edge.
 
@@ -351,7 +355,7 @@ def build_edges(
         referenced = referenced | {producer}
         if producer not in numbers:
             message = f"there is no task '{format_name(producer)}'"
-            problems.append(Problem((*task.task_path, "for_each", "made_by"), message, producer, numbers))
+            problems.append(ValidationProblem((*task.task_path, "for_each", "made_by"), message, producer, numbers))
     if task.policy.is_finally:
         referenced, states = (
             referenced.intersection(workflow.finally_tasks),
@@ -359,7 +363,7 @@ def build_edges(
         )
     elif references.run_status:
         message = f"run.{min(references.run_status)}: available only in finally tasks; add this task to finally"
-        problems.append(Problem(task.task_path, message))
+        problems.append(ValidationProblem(task.task_path, message))
     found: dict[int, str | None] = {numbers[name]: None for name in referenced if name in numbers}
     for i, (name, condition) in enumerate(task.needs):
         need_path = (*task.task_path, "needs", i)
@@ -368,10 +372,10 @@ def build_edges(
             if condition is not None:
                 problems.extend(validate_switch_cases(workflow.tasks[numbers[name]], condition, need_path))
         elif len(problems) <= MAX_PROBLEMS:
-            problems.append(Problem(need_path, f"there is no task '{name}'", name, numbers))
+            problems.append(ValidationProblem(need_path, f"there is no task '{name}'", name, numbers))
     for name in sorted(states - {task.cleanup_of, *(need.task for need in task.needs)}):
         message = f"tasks.{name}.state: add '{name}' to needs, with the outcome to wait for: {{task: {name}, on: …}}"
-        problems.append(Problem(task.task_path, message))
+        problems.append(ValidationProblem(task.task_path, message))
     return dict(sorted(found.items())) if len(found) > 1 else found
 
 
@@ -392,10 +396,12 @@ def make_generator_edge_neutral(task: TaskSpec, edges: TaskEdges, numbers: Mappi
     return {**edges, generator: ON_FINISHED}
 
 
-def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[int]]) -> list[Problem]:
+def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[int]]) -> list[ValidationProblem]:
     """Return a problem if the dependencies contain a cycle, and otherwise an empty list."""
     cycle = find_cycle(needs)
     if not cycle:
         return []
     names = format_cycle([tasks[n].name for n in cycle])
-    return [Problem(tasks[cycle[0]].task_path, f"dependency cycle: {names}; remove one of these dependencies")]
+    return [
+        ValidationProblem(tasks[cycle[0]].task_path, f"dependency cycle: {names}; remove one of these dependencies")
+    ]

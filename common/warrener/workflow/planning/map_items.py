@@ -20,11 +20,17 @@ from pydantic_core import from_json
 
 from warrener.core.field_types import Count, ShortString
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.kinds import MAX_OUTPUT_BYTES
-from warrener.core.validation import Problem, describe_value, format_path
-from warrener.workflow.spec.kinds import KindSpec, RelativePath
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.core.validation_messages import ValidationProblem, describe_value, format_path
+from warrener.workflow.spec.task_kinds import RelativePath, TaskKindSpec
 from warrener.workflow.templates.compiler import compile_expression, render_value
-from warrener.workflow.templates.filters import ITEM_COST, EvaluationBudget, RenderBudget, TemplateError, to_text
+from warrener.workflow.templates.filters import (
+    ITEM_COST,
+    TemplateCostBudget,
+    TemplateError,
+    TemplateOutputBudget,
+    to_text,
+)
 
 MAX_KEYED_ITEMS = 20_000
 """The maximum number of items in a map with a custom `key`. All keys are compared before the first item starts."""
@@ -32,7 +38,7 @@ CHUNK_MAX_ITEMS, CHUNK_MAX_CHARS = 1_000, 1_000_000
 """The maximum number of items and of characters in one chunk. A chunk with a single item may be longer."""
 _MAX_KEY_LENGTH = 100
 _EXCLUDE_COMPARISON_COST = 10
-"""The cost of comparing one combination with one character of `exclude`, in `EvaluationBudget` units."""
+"""The cost of comparing one combination with one character of `exclude`, in `TemplateCostBudget` units."""
 MAX_ITEMS_CHARS = 64 * 1024 * 1024
 """The maximum total length of the items of one map."""
 ITEM_SOURCE_FIELDS = frozenset({"over", "matrix", "include", "exclude", "literal", "templated", "batch", "max_items"})
@@ -42,7 +48,7 @@ ItemChunk = tuple[int, str]
 """The index of a chunk's first item, and the chunk's items as a JSON list."""
 
 
-def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budget: RenderBudget) -> list[Json]:
+def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     """Return the items that the `for_each` fields define.
 
     Raises:
@@ -67,12 +73,14 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
     return items
 
 
-def _render_lists(fields: Mapping[str, Json], context: Mapping[str, Json], budget: RenderBudget) -> dict[str, Json]:
+def _render_lists(
+    fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget
+) -> dict[str, Json]:
     """Render the templates inside the item lists that are written out in `for_each`.
 
     A string in place of a list is an expression, and is evaluated later.
     """
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
 
     def render_list(value: Json, *path: str) -> Json:
         return value if isinstance(value, str) else render_value(value, context, budget, path, problems)
@@ -85,14 +93,14 @@ def _render_lists(fields: Mapping[str, Json], context: Mapping[str, Json], budge
     return found
 
 
-def _evaluate_list(over: Json, context: Mapping[str, Json], budget: RenderBudget) -> list[Json]:
+def _evaluate_list(over: Json, context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     found = compile_expression(over).render(context, budget) if isinstance(over, str) else over
     if not isinstance(found, (list, tuple)):
         raise TemplateError(f"expected a list, got {describe_value(found)}")
     return list(found)
 
 
-def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budget: RenderBudget) -> list[Json]:
+def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     values = {name: _evaluate_list(over, context, budget) for name, over in fields["matrix"].items()}
     max_items, size = fields.get("max_items", 1_000), 1
     for axis in values.values():
@@ -112,7 +120,7 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
     return [*included, *fields.get("include", ())]
 
 
-def _charge_matrix_cost(cost: int, eval_budget: EvaluationBudget) -> None:
+def _charge_matrix_cost(cost: int, eval_budget: TemplateCostBudget) -> None:
     """Deduct the cost of expanding a `for_each` matrix from the run's budget, or raise `TemplateError` if too high."""
     try:
         eval_budget.consume(cost)
@@ -126,7 +134,7 @@ def _matches_subset(item: Mapping[str, Json], subset: Mapping[str, Json]) -> boo
 
 
 def _validate_unique_keys(
-    fields: Mapping[str, Json], items: Sequence[Json], context: Mapping[str, Json], eval_budget: EvaluationBudget
+    fields: Mapping[str, Json], items: Sequence[Json], context: Mapping[str, Json], eval_budget: TemplateCostBudget
 ) -> None:
     if len(items) > MAX_KEYED_ITEMS:
         message = f"{len(items):,} items are too many for a custom key; remove key to identify items by their index"
@@ -139,7 +147,7 @@ def _validate_unique_keys(
 
 
 def get_item_key(
-    fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], eval_budget: EvaluationBudget
+    fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], eval_budget: TemplateCostBudget
 ) -> str:
     """Return the key that names the task of a `for_each` item. It defaults to the item's index.
 
@@ -147,7 +155,7 @@ def get_item_key(
     """
     if "key" not in fields:
         return str(n)
-    budget = RenderBudget(eval_budget=eval_budget)
+    budget = TemplateOutputBudget(eval_budget=eval_budget)
     key = to_text(compile_expression(fields["key"]).render({**context, fields["as"]: item}, budget), budget)
     if not 0 < len(key) <= _MAX_KEY_LENGTH or not key.isprintable() or "]" in key:
         message = (
@@ -195,7 +203,7 @@ PAGE_BYTES = MAX_OUTPUT_BYTES - 1024
 """The maximum total size of the items in one page, as JSON."""
 
 
-class PageCursor(BaseModel):
+class ItemFileCursor(BaseModel):
     """The position in a `for_each` item file at which the next page of items starts.
 
     `version` is the file's size and modification time, which reveal a change between two pages.
@@ -208,16 +216,16 @@ class PageCursor(BaseModel):
     version: ShortString | None = None
 
 
-class ItemPage(BaseModel):
+class ItemFilePage(BaseModel):
     """One page of `for_each` items read from a file. `next` is where the next page starts, or None at the end."""
 
     model_config = ConfigDict(frozen=True)
 
     items: list[Json]
-    next: PageCursor | None
+    next: ItemFileCursor | None
 
 
-class ReadItemsSpec(KindSpec):
+class ReadItemFileSpec(TaskKindSpec):
     """A request to a worker to read one page of `for_each` items from a file. Only the scheduler creates it.
 
     `item_count` and `item_bytes` are the number and the size of the items on the previous pages.
@@ -226,14 +234,14 @@ class ReadItemsSpec(KindSpec):
     read: RelativePath
     is_json: bool = False
     max_items: Count = MAX_ITEM_FILE_LINES
-    cursor: PageCursor = PageCursor()
+    cursor: ItemFileCursor = ItemFileCursor()
     item_count: Count = 0
     item_bytes: Count = 0
     is_complete: bool = False
     """Whether the last page has been stored."""
 
 
-def read_item_page(file: BinaryIO, cursor: PageCursor, *, is_json: bool) -> ItemPage:
+def read_item_page(file: BinaryIO, cursor: ItemFileCursor, *, is_json: bool) -> ItemFilePage:
     """Read one page of items from a regular file, skipping blank lines. Raise `ValueError` if the file is invalid."""
     version = _check_file_version(file, cursor.version)
     items: list[Json] = []
@@ -248,8 +256,9 @@ def read_item_page(file: BinaryIO, cursor: PageCursor, *, is_json: bool) -> Item
             items.append(item)
         start, number = start + len(line), number + 1
     _check_file_version(file, version)
-    return ItemPage(
-        items=items, next=PageCursor(start_bytes=start, line=number, version=version) if available_bytes < 0 else None
+    return ItemFilePage(
+        items=items,
+        next=ItemFileCursor(start_bytes=start, line=number, version=version) if available_bytes < 0 else None,
     )
 
 

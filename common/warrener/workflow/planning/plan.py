@@ -16,8 +16,8 @@ from typing import NamedTuple
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, describe_value, format_problems
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value, format_problems
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse, format_limit_uses, parse_limit_uses
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
@@ -37,18 +37,18 @@ from warrener.workflow.templates.compiler import (
     evaluate_condition,
     render_value,
 )
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 
 MAX_SPEC_BYTES = 512 * 1024
 """The maximum size of a rendered task spec. It must fit into a dispatch message, which is limited to 1 MiB."""
 MAX_PLAN_BYTES = 128 * 1024 * 1024
 """The maximum total size of the task specs of one run. A large parameter may be copied into many tasks."""
 _TASK_COST, _SPEC_COST = 1_000, 25_000
-"""The costs of planning one task and of rendering its spec, in `EvaluationBudget` units."""
+"""The costs of planning one task and of rendering its spec, in `TemplateCostBudget` units."""
 
 
 @dataclass(frozen=True, slots=True)
-class RunContext:
+class RunAttributes:
     """A run's ID, owner, project and other attributes that are needed to plan it, besides workflow and parameters.
 
     `priority` and `task_class` override the values of every task. If `is_child` is true, they were inherited from the
@@ -107,7 +107,7 @@ class RunPlan:
     tasks: tuple[TaskPlan, ...]
     size_bytes: int
     """The total size of the task specs as JSON."""
-    run: RunContext
+    run: RunAttributes
     classes: frozenset[str] = frozenset()
     """The task classes that the run's tasks and sub-workflows use."""
 
@@ -166,7 +166,10 @@ class ParsedTask:
 
 
 def plan_tasks(
-    parsed: Sequence[ParsedTask], known: dict[str, dict[str, Json]], priority: int | None, eval_budget: EvaluationBudget
+    parsed: Sequence[ParsedTask],
+    known: dict[str, dict[str, Json]],
+    priority: int | None,
+    eval_budget: TemplateCostBudget,
 ) -> tuple[tuple[TaskPlan, ...], int]:
     """Plan the tasks of a run. Return the task plans and the total size of their specs.
 
@@ -175,7 +178,7 @@ def plan_tasks(
     Raises:
         InvalidWorkflowError: If any task cannot be planned. The error lists all problems.
     """
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     tasks, size = [], 0
     eval_budget.cost += _TASK_COST * len(parsed)
     for task in parsed:
@@ -186,7 +189,7 @@ def plan_tasks(
         size += len(planned.spec_json) + sum(len(text) for _, text in planned.items)
         if size > MAX_PLAN_BYTES:
             message = f"the task specs of this run exceed {MAX_PLAN_BYTES:,} bytes in total; pass large data in files"
-            problems.append(Problem(("tasks",), message))
+            problems.append(ValidationProblem(("tasks",), message))
         if len(problems) > MAX_PROBLEMS or size > MAX_PLAN_BYTES or (problems and eval_budget.is_exhausted):
             break
     if problems:
@@ -195,7 +198,7 @@ def plan_tasks(
 
 
 def validate_constant_templates(
-    parsed: Sequence[ParsedTask], eval_budget: EvaluationBudget, problems: list[Problem]
+    parsed: Sequence[ParsedTask], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
 ) -> None:
     """Render the templates that have the same value in every run, and add their errors to `problems`.
 
@@ -216,12 +219,14 @@ def validate_constant_templates(
             _validate_rendered_spec(task, {"attempt": 1, **FIRST_ITERATION_CONTEXT}, eval_budget, problems)
 
 
-def validate_constant_conditions(parsed: Sequence[ParsedTask], eval_budget: EvaluationBudget) -> list[Problem]:
+def validate_constant_conditions(
+    parsed: Sequence[ParsedTask], eval_budget: TemplateCostBudget
+) -> list[ValidationProblem]:
     """Return the errors in `when` conditions and `for_each` lists that are the same in every run.
 
     This takes as long as planning a run.
     """
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     for task in parsed:
         if eval_budget.is_exhausted:
             break
@@ -232,7 +237,10 @@ def validate_constant_conditions(parsed: Sequence[ParsedTask], eval_budget: Eval
 
 
 def _plan_task(
-    task: ParsedTask, known: dict[str, dict[str, Json]], eval_budget: EvaluationBudget, problems: list[Problem]
+    task: ParsedTask,
+    known: dict[str, dict[str, Json]],
+    eval_budget: TemplateCostBudget,
+    problems: list[ValidationProblem],
 ) -> TaskPlan:
     if task.for_each is not None:
         return _plan_map(task, task.for_each, known, eval_budget, problems)
@@ -244,11 +252,11 @@ def _plan_task(
     return replace(task.plan, spec=spec, is_unresolved=is_unresolved, spec_json=text)
 
 
-def serialize_spec(spec: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> str:
+def serialize_spec(spec: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> str:
     """Return a task spec as JSON, and add a problem if it is too large to dispatch."""
     text = dump_json(spec)
     if size_error := get_spec_size_error(text):
-        problems.append(Problem(path, size_error))
+        problems.append(ValidationProblem(path, size_error))
     return text
 
 
@@ -260,7 +268,10 @@ def get_spec_size_error(spec: str) -> str | None:
 
 
 def _render_or_defer(
-    task: ParsedTask, known: dict[str, dict[str, Json]], eval_budget: EvaluationBudget, problems: list[Problem]
+    task: ParsedTask,
+    known: dict[str, dict[str, Json]],
+    eval_budget: TemplateCostBudget,
+    problems: list[ValidationProblem],
 ) -> tuple[dict[str, Json], bool]:
     """Render a task spec, or build an unresolved spec if it depends on values that are known only later.
 
@@ -285,8 +296,8 @@ def _plan_map(
     task: ParsedTask,
     for_each: ParsedForEach,
     known: dict[str, dict[str, Json]],
-    eval_budget: EvaluationBudget,
-    problems: list[Problem],
+    eval_budget: TemplateCostBudget,
+    problems: list[ValidationProblem],
 ) -> TaskPlan:
     """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
     plan, fields, when = task.plan, dict(for_each.fields), task.when
@@ -298,9 +309,9 @@ def _plan_map(
     chunks: tuple[ItemChunk, ...] = ()
     if when is None and not for_each.references.is_deferred and not follows and "made_by" not in fields:
         try:
-            items = resolve_items(fields, known, RenderBudget(eval_budget, MAX_ITEMS_CHARS))
+            items = resolve_items(fields, known, TemplateOutputBudget(eval_budget, MAX_ITEMS_CHARS))
         except TemplateError as problem:
-            problems.append(Problem(("tasks", plan.name, "for_each"), str(problem)))
+            problems.append(ValidationProblem(("tasks", plan.name, "for_each"), str(problem)))
             return plan
         chunks = tuple(chunk_items(items))
         fields = {name: value for name, value in fields.items() if name not in ITEM_SOURCE_FIELDS} | {
@@ -346,12 +357,12 @@ def _build_unresolved_spec(
 
 
 def _validate_rendered_spec(
-    task: ParsedTask, context: Mapping[str, Json], eval_budget: EvaluationBudget, problems: list[Problem]
+    task: ParsedTask, context: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
 ) -> None:
     """Add the problems that the task's spec would have if it were rendered with `context`."""
     plan, path = task.plan, task.spec_path
     is_deferred = task.references.is_deferred
-    found: list[Problem] = []
+    found: list[ValidationProblem] = []
     spec = render_spec(plan.kind, plan.spec, context, path, found, eval_budget=eval_budget, keep_deferred=is_deferred)
     if not is_deferred and not found:
         validate_spec(plan.kind, spec, path, found)
@@ -359,16 +370,16 @@ def _validate_rendered_spec(
 
 
 def _is_true_at_submission(
-    task: ParsedTask, known: Mapping[str, Json], eval_budget: EvaluationBudget, problems: list[Problem]
+    task: ParsedTask, known: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
 ) -> bool:
     """Return whether a task's `when` condition is already known to be true at submission."""
     assert task.when is not None
     if compile_expression(task.when).references.is_deferred:
         return False
     try:
-        return evaluate_condition(task.when, known, RenderBudget(eval_budget=eval_budget))
+        return evaluate_condition(task.when, known, TemplateOutputBudget(eval_budget=eval_budget))
     except TemplateError as problem:
-        problems.append(Problem(("tasks", task.plan.name, "when"), str(problem)))
+        problems.append(ValidationProblem(("tasks", task.plan.name, "when"), str(problem)))
         return False
 
 
@@ -382,7 +393,7 @@ def add_limits(key: SchedulingKey, extra: Iterable[LimitUse]) -> SchedulingKey:
 
 
 def resolve_limits(
-    tasks: Sequence[TaskPlan], context: Mapping[str, Json], eval_budget: EvaluationBudget
+    tasks: Sequence[TaskPlan], context: Mapping[str, Json], eval_budget: TemplateCostBudget
 ) -> tuple[TaskPlan, ...]:
     """Render the templated limit names of all tasks. Raise `InvalidWorkflowError` if a name is invalid."""
     first_task_names = {(task.scheduling_key, task.templated_limits): task.name for task in reversed(tasks)}
@@ -396,16 +407,16 @@ def resolve_limits(
 
 
 def resolve_limit(
-    use: LimitUse, context: Mapping[str, Json], eval_budget: EvaluationBudget, path: JsonPath
+    use: LimitUse, context: Mapping[str, Json], eval_budget: TemplateCostBudget, path: JsonPath
 ) -> LimitUse:
     """Render the templates in the name of a concurrency limit. Raise `InvalidWorkflowError` if it is invalid."""
     name = _render_name(use.name, context, eval_budget, path)
     if not LIMIT_NAME_PATTERN.fullmatch(name) or name.startswith(QUOTA_PREFIX):
-        raise InvalidWorkflowError(format_problems([Problem(path, format_invalid_limit_name(name))]))
+        raise InvalidWorkflowError(format_problems([ValidationProblem(path, format_invalid_limit_name(name))]))
     return use._replace(name=name)
 
 
-def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budget: EvaluationBudget) -> str:
+def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budget: TemplateCostBudget) -> str:
     """Render a run's concurrency key. Raise `InvalidWorkflowError` if the key is invalid.
 
     An empty key is rejected, because unrelated runs would share it.
@@ -417,11 +428,11 @@ def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budg
     return key
 
 
-def _render_name(template: str, context: Mapping[str, Json], eval_budget: EvaluationBudget, path: JsonPath) -> str:
-    problems: list[Problem] = []
-    value = render_value(template, context, RenderBudget(eval_budget=eval_budget), path, problems)
+def _render_name(template: str, context: Mapping[str, Json], eval_budget: TemplateCostBudget, path: JsonPath) -> str:
+    problems: list[ValidationProblem] = []
+    value = render_value(template, context, TemplateOutputBudget(eval_budget=eval_budget), path, problems)
     if not isinstance(value, (str, int)):
-        problems.append(Problem(path, f"expected text or a whole number, got {describe_value(value)}"))
+        problems.append(ValidationProblem(path, f"expected text or a whole number, got {describe_value(value)}"))
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
     return str(value)

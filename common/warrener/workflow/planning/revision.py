@@ -11,7 +11,7 @@ from typing import Any, TypeGuard
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation import describe_value, suggest_name
+from warrener.core.validation_messages import describe_value, suggest_name
 from warrener.workflow.planning.plan import TaskPlan
 from warrener.workflow.planning.sub_workflows import list_called_workflows
 from warrener.workflow.spec.secrets import find_secret_references

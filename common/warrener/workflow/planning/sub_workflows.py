@@ -7,7 +7,7 @@ from graphlib import TopologicalSorter
 from typing import Any
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import JsonPath, Problem, describe_value
+from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value
 from warrener.workflow.planning.graph import find_cycle, format_cycle
 from warrener.workflow.spec.params import ParamSpec
 
@@ -29,24 +29,28 @@ def list_called_workflows(body: Mapping[str, Any]) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def propagate_code(bodies: Json, code: Json, problems: list[Problem]) -> Json:
+def propagate_code(bodies: Json, code: Json, problems: list[ValidationProblem]) -> Json:
     """Return the sub-workflows, each with the `code` of the top-level workflow."""
     if not isinstance(bodies, dict):
         return bodies
     inner = {name: body for name, body in bodies.items() if isinstance(body, dict)}
     problems.extend(
-        Problem(("workflows", name, "code"), "allowed only in the top-level workflow; sub-workflows share its code")
+        ValidationProblem(
+            ("workflows", name, "code"), "allowed only in the top-level workflow; sub-workflows share its code"
+        )
         for name, body in inner.items()
         if body.get("code", code) != code
     )
     return bodies | {name: {**body, "code": code} for name, body in inner.items()} if code else bodies
 
 
-def sort_sub_workflows(bodies: Mapping[str, Json], call_graph: CallGraph, problems: list[Problem]) -> list[str]:
+def sort_sub_workflows(
+    bodies: Mapping[str, Json], call_graph: CallGraph, problems: list[ValidationProblem]
+) -> list[str]:
     """Return the sub-workflow names, each after the workflows that it runs, or an empty list if there is a cycle."""
     names = [name for name, body in bodies.items() if isinstance(body, dict)]
     problems.extend(
-        Problem(("workflows", name), f"expected a mapping with tasks:, got {describe_value(body)}")
+        ValidationProblem(("workflows", name), f"expected a mapping with tasks:, got {describe_value(body)}")
         for name, body in bodies.items()
         if not isinstance(body, dict)
     )
@@ -54,13 +58,15 @@ def sort_sub_workflows(bodies: Mapping[str, Json], call_graph: CallGraph, proble
     calls = [[numbers[callee] for callee in call_graph[name] if callee in numbers] for name in names]
     if cycle := find_cycle(calls):
         chain = format_cycle([names[n] for n in cycle])
-        problems.append(Problem(("workflows", names[cycle[0]]), f"the sub-workflows form a cycle: {chain}"))
+        problems.append(ValidationProblem(("workflows", names[cycle[0]]), f"the sub-workflows form a cycle: {chain}"))
         return []
     depth: dict[int, int] = {}
     for n in TopologicalSorter(dict(enumerate(calls))).static_order():
         depth[n] = 1 + max((depth[callee] for callee in calls[n]), default=0)
     if depth and max(depth.values()) > MAX_NESTING_DEPTH:
-        problems.append(Problem(("workflows",), f"sub-workflows are nested more than {MAX_NESTING_DEPTH} levels deep"))
+        problems.append(
+            ValidationProblem(("workflows",), f"sub-workflows are nested more than {MAX_NESTING_DEPTH} levels deep")
+        )
     return [names[n] for n in depth]
 
 
@@ -79,11 +85,11 @@ def build_sub_definition(name: str, bodies: Mapping[str, Any], call_graph: CallG
 
 def validate_call_params(
     given: Mapping[str, Json], specs: Mapping[str, ParamSpec], path: JsonPath
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield a problem for each unknown or missing parameter in a call of a sub-workflow."""
     for name in given:
         if name not in specs:
-            yield Problem((*path, name), "the sub-workflow has no such parameter", name, specs)
+            yield ValidationProblem((*path, name), "the sub-workflow has no such parameter", name, specs)
     for name, spec in specs.items():
         if spec.required and name not in given:
-            yield Problem(path, f"'{name}' is required, and none was given")
+            yield ValidationProblem(path, f"'{name}' is required, and none was given")

@@ -15,9 +15,9 @@ from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
-from warrener.core.validation import JsonPath, Problem
+from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.scheduling.retries import PositiveDuration, format_duration
-from warrener.workflow.spec.kinds import AfterHookSpec, CheckpointSpec
+from warrener.workflow.spec.task_kinds import AfterHookSpec, CheckpointSpec
 
 _BYTE_RESOURCES = frozenset({"memory", "disk"})
 _DURATION_ADAPTER: TypeAdapter[timedelta] = TypeAdapter(PositiveDuration)
@@ -58,11 +58,11 @@ def parse_target_settings(stored: Mapping[str, Json]) -> TargetJobSettings:
 
 
 def apply_target_settings(
-    body: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath, problems: list[Problem]
+    body: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath, problems: list[ValidationProblem]
 ) -> dict[str, Json]:
     """Return a job spec with the target's settings applied. Requests above its limits are added to `problems`."""
     if settings.rejection:
-        problems.append(Problem(path, settings.rejection))
+        problems.append(ValidationProblem(path, settings.rejection))
     result = {name: value for name, value in body.items() if name not in ("application", "args")}
     if "application" in body:
         result["argv"] = [*settings.command, *body.get("args", ())]
@@ -72,7 +72,7 @@ def apply_target_settings(
     problems.extend(_validate_task_count(resources, settings, path))
     if "gpu" in body.get("options", ()) and not resources.get("gpus"):
         message = "a GPU type is set, but no GPUs are requested; add `gpus` to `resources`"
-        problems.append(Problem((*path, "options", "gpu"), message))
+        problems.append(ValidationProblem((*path, "options", "gpu"), message))
     if resources:
         result["resources"] = resources
     setup: dict[str, Json] = {
@@ -84,7 +84,7 @@ def apply_target_settings(
 
 def validate_resource_limits(
     resources: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath
-) -> list[Problem]:
+) -> list[ValidationProblem]:
     """Return a problem for each resource request that exceeds the target's maximum."""
     found = []
     for name, requested in resources.items():
@@ -94,13 +94,13 @@ def validate_resource_limits(
                 f"{_format_amount(name, requested)} exceeds the maximum per job on {settings.target}: "
                 f"{_format_amount(name, maximum)}"
             )
-            found.append(Problem((*path, "resources", name), message))
+            found.append(ValidationProblem((*path, "resources", name), message))
     return found
 
 
 def _validate_task_count(
     resources: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield a problem if a job requests fewer processes (`resources.tasks`) than nodes, or more than are allowed.
 
     A node may run only one process, unless the target has a maximum for `tasks`.
@@ -108,9 +108,9 @@ def _validate_task_count(
     tasks_path, nodes = (*path, "resources", "tasks"), resources.get("nodes") or 1
     tasks = resources.get("tasks") or nodes
     if tasks < nodes:
-        yield Problem(tasks_path, f"{nodes} nodes need at least {nodes} tasks, got {tasks}")
+        yield ValidationProblem(tasks_path, f"{nodes} nodes need at least {nodes} tasks, got {tasks}")
     elif tasks > nodes and "nodes" in settings.max_resources and "tasks" not in settings.max_resources:
-        yield Problem(tasks_path, f"{tasks} exceeds the maximum per job on {settings.target}: 1 per node")
+        yield ValidationProblem(tasks_path, f"{tasks} exceeds the maximum per job on {settings.target}: 1 per node")
 
 
 def get_extra_time_s(spec: Mapping[str, Json]) -> float:
@@ -131,7 +131,9 @@ def get_extra_time_s(spec: Mapping[str, Json]) -> float:
     return total_s
 
 
-def validate_total_time(spec: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath) -> Iterator[Problem]:
+def validate_total_time(
+    spec: Mapping[str, Json], settings: TargetJobSettings, path: JsonPath
+) -> Iterator[ValidationProblem]:
     """Yield a problem if a job's timeout plus its `after` and checkpoint times exceeds the target's time limit."""
     extra_s = get_extra_time_s(spec)
     if settings.max_time_s is not None and settings.timeout_s <= settings.max_time_s < settings.timeout_s + extra_s:
@@ -140,7 +142,7 @@ def validate_total_time(spec: Mapping[str, Json], settings: TargetJobSettings, p
             f"are {format_duration(settings.timeout_s + extra_s - settings.max_time_s)} over the time limit on "
             f"{settings.target} ({format_duration(settings.max_time_s)}); lower one of them"
         )
-        yield Problem(path, message)
+        yield ValidationProblem(path, message)
 
 
 def _format_amount(name: str, value: float) -> str:

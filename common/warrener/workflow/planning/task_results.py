@@ -10,26 +10,26 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.db.rows.maps import MapRow
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.plan import MAX_SPEC_BYTES
 from warrener.workflow.planning.unresolved_spec import TaskResults
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
 
 _NO_TASKS: Mapping[TaskRef, TaskRow] = {}
-_NO_MAPS: Mapping[TaskRef, MapRow] = {}
+_NO_MAPS: Mapping[TaskRef, MapTaskRow] = {}
 _MAX_MAP_OUTPUT_BYTES = 4 * MAX_SPEC_BYTES
 """The maximum size of a map output restored from a rescue file. It allows for commas and escapes around the items."""
 _BYTE_COST = 20
-"""The cost of reading one byte of output, in `EvaluationBudget` units."""
+"""The cost of reading one byte of output, in `TemplateCostBudget` units."""
 
 
 def load_task_results(
     tx: Transaction, run: RunId, unresolved_spec: Mapping[str, Any], dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS,
-    dirty_maps: Mapping[TaskRef, MapRow] = _NO_MAPS, *, eval_budget: EvaluationBudget,
+    dirty_maps: Mapping[TaskRef, MapTaskRow] = _NO_MAPS, *, eval_budget: TemplateCostBudget,
 ) -> TaskResults:  # fmt: skip
     """Load the states and outputs of the upstream tasks that a task's unrendered templates refer to.
 
@@ -56,7 +56,7 @@ def load_task_results(
 
 
 def _build_task_result(
-    name: str, state: TaskState, output: str | None, eval_budget: EvaluationBudget
+    name: str, state: TaskState, output: str | None, eval_budget: TemplateCostBudget
 ) -> dict[str, Json]:
     if state is not TaskState.SUCCEEDED:
         return {"state": state.value}
@@ -75,9 +75,9 @@ def _build_map_result(  # noqa: PLR0917 - the map and the sources of its items
     tx: Transaction,
     name: str,
     state: TaskState,
-    row: MapRow,
+    row: MapTaskRow,
     dirty_tasks: Mapping[TaskRef, TaskRow],
-    eval_budget: EvaluationBudget,
+    eval_budget: TemplateCostBudget,
 ) -> dict[str, Json]:
     """Return the state and output of a `for_each` task, as templates see them.
 

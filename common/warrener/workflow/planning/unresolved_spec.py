@@ -5,7 +5,7 @@ templates that refer to the results of other tasks. An unresolved spec holds the
 that were known at submission. It is rendered in a single pass, so a parameter value that looks like a template is never
 evaluated as one.
 
-The spec of a task with `data` stays unresolved, because its templates can use values from the task's `WaitState`.
+The spec of a task with `data` stays unresolved, because its templates can use values from the task's `TaskWaitState`.
 
 This module also builds the spec of a particular attempt, which can differ from other attempts through templates that
 use `attempt` and through memory growth. All functions are pure, so the gateway can later reproduce exactly the spec
@@ -22,10 +22,10 @@ from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import (
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import (
     JsonPath,
-    Problem,
+    ValidationProblem,
     convert_validation_error,
     describe_value,
     format_path,
@@ -33,9 +33,9 @@ from warrener.core.validation import (
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflow.planning.target_settings import apply_target_settings, parse_target_settings
-from warrener.workflow.spec.kinds import KIND_SPECS, LITERAL_FIELDS
+from warrener.workflow.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
 from warrener.workflow.templates.compiler import compile_expression, evaluate_condition, render_value
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError, to_text
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget, to_text
 
 if TYPE_CHECKING:
     from warrener.db.rows.tasks import TaskRow
@@ -89,7 +89,7 @@ def evaluate_when(
     results: TaskResults,
     item: Mapping[str, Json] = _EMPTY,
     *,
-    eval_budget: EvaluationBudget,
+    eval_budget: TemplateCostBudget,
 ) -> bool:
     """Return whether the `when` condition of a task, or of one of its items, is true.
 
@@ -105,14 +105,14 @@ def evaluate_when(
         return True
     try:
         return evaluate_condition(
-            when, build_context(unresolved_spec, results, item), RenderBudget(eval_budget=eval_budget)
+            when, build_context(unresolved_spec, results, item), TemplateOutputBudget(eval_budget=eval_budget)
         )
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}', when: {problem}") from problem
 
 
 def evaluate_until(
-    unresolved_spec: Mapping[str, Json], results: TaskResults, output: Json, *, eval_budget: EvaluationBudget
+    unresolved_spec: Mapping[str, Json], results: TaskResults, output: Json, *, eval_budget: TemplateCostBudget
 ) -> bool:
     """Return whether the `until` condition of a repeating task is true for its latest output, which ends the loop.
 
@@ -124,7 +124,9 @@ def evaluate_until(
         return False
     try:
         return evaluate_condition(
-            until, {**build_context(unresolved_spec, results), "output": output}, RenderBudget(eval_budget=eval_budget)
+            until,
+            {**build_context(unresolved_spec, results), "output": output},
+            TemplateOutputBudget(eval_budget=eval_budget),
         )
     except TemplateError as problem:
         raise TaskFailedError(
@@ -138,7 +140,9 @@ def list_switch_cases(unresolved_spec: Mapping[str, Json]) -> list[str]:
     return sorted({*switch["cases"].values(), switch.get("default")} - {None})
 
 
-def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults, *, eval_budget: EvaluationBudget) -> str:
+def evaluate_switch(
+    unresolved_spec: Mapping[str, Json], results: TaskResults, *, eval_budget: TemplateCostBudget
+) -> str:
     """Return the case that a switch selects.
 
     Raises:
@@ -147,7 +151,7 @@ def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults, *
     switch, context, budget = (
         unresolved_spec["template"],
         build_context(unresolved_spec, results),
-        RenderBudget(eval_budget=eval_budget),
+        TemplateOutputBudget(eval_budget=eval_budget),
     )
     cases, default, on = switch["cases"], switch.get("default"), switch.get("on")
     field_name = "on" if on is not None else "cases"
@@ -172,7 +176,7 @@ def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults, *
 
 def resolve_spec(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY, *,
-    attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, eval_budget: EvaluationBudget,
+    attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, eval_budget: TemplateCostBudget,
 ) -> dict[str, Json]:  # fmt: skip
     """Render the remaining templates of a task spec, and return the final spec that is sent to a worker.
 
@@ -184,7 +188,7 @@ def resolve_spec(
     """
     kind, task = TaskKind(unresolved_spec["kind"]), unresolved_spec["task"]
     path: JsonPath = ("tasks", task, kind.value)
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     context = build_context(unresolved_spec, results, item)
     context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}
     spec = render_spec(kind, unresolved_spec["template"], context, path, problems, eval_budget=eval_budget)
@@ -208,11 +212,17 @@ def build_context(
 
 
 def render_spec(
-    kind: TaskKind, spec: Mapping[str, Json], context: Mapping[str, Json], path: JsonPath, problems: list[Problem], *,
-    eval_budget: EvaluationBudget, keep_deferred: bool = False,
-) -> dict[str, Json]:  # fmt: skip
+    kind: TaskKind,
+    spec: Mapping[str, Json],
+    context: Mapping[str, Json],
+    path: JsonPath,
+    problems: list[ValidationProblem],
+    *,
+    eval_budget: TemplateCostBudget,
+    keep_deferred: bool = False,
+) -> dict[str, Json]:
     """Render the templates in a task spec. With `keep_deferred`, templates that need task results are kept as is."""
-    literal, budget = LITERAL_FIELDS[kind], RenderBudget(eval_budget=eval_budget)
+    literal, budget = LITERAL_FIELDS[kind], TemplateOutputBudget(eval_budget=eval_budget)
     return {
         name: value
         if name in literal
@@ -221,7 +231,9 @@ def render_spec(
     }
 
 
-def validate_spec(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> dict[str, Json]:
+def validate_spec(
+    kind: TaskKind, spec: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]
+) -> dict[str, Json]:
     """Validate a rendered task spec, and return it in the JSON form that is sent to a worker."""
     try:
         return KIND_SPECS[kind].model_validate(spec).to_payload()

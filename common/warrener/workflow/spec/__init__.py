@@ -4,13 +4,13 @@ base.py             the base model, and the checks that all fields share
 workflow.py         the top-level fields, such as the name, parameters, defaults and tasks
 task.py             the fields that are common to all tasks
 task_parser.py      parses tasks, and applies the defaults
-kinds.py            the section for each kind of task, such as `env`, `stage`, `job` and `call`
+task_kinds.py       the section for each kind of task, such as `env`, `stage`, `job` and `call`
 control_flow.py     `needs`, `for_each` and `repeat`
 placement.py        `requires`, `prefer`, `spread` and `together`
 params.py           parameters, with their types and constraints
 secrets.py          references to secrets
-data.py             waits, data sets and result caching
-external.py         jobs that another system runs
+data_fields.py      waits, data sets and result caching
+external_jobs.py    jobs that another system runs
 schedule.py         the schedule of a workflow
 triggers.py         the event trigger of a workflow
 template_checks.py  checks for common mistakes in templates

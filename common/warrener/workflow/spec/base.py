@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeVar
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import JsonPath, Problem, convert_validation_error
+from warrener.core.validation_messages import JsonPath, ValidationProblem, convert_validation_error
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 UNSUPPORTED_FIELDS = {
@@ -51,14 +51,16 @@ _TEMPLATED_FIELDS = frozenset({"limits", "produces", "cache"})
 M = TypeVar("M", bound=BaseModel)
 
 
-class NameRule(NamedTuple):
+class NameSyntaxRule(NamedTuple):
     """A pattern for valid names, and a description of it for error messages."""
 
     pattern: re.Pattern[str]
     description: str
 
 
-def validate_model(model: type[M], fields: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> M | None:
+def validate_model(
+    model: type[M], fields: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]
+) -> M | None:
     """Validate `fields` as a model. On failure, add the errors to `problems` and return None."""
     try:
         return model.model_validate(fields)
@@ -67,23 +69,23 @@ def validate_model(model: type[M], fields: Mapping[str, Json], path: JsonPath, p
             is_template = isinstance(value, str) and TEMPLATE_OPEN in value
             is_misplaced = is_template and _TEMPLATED_FIELDS.isdisjoint(problem.path[len(path) :])
             hint = "; templates are allowed inside env, stage, job and call only" if is_misplaced else ""
-            problems.append(Problem(problem.path, problem.message + hint))
+            problems.append(ValidationProblem(problem.path, problem.message + hint))
         return None
 
 
 def reject_unsupported_fields(
-    fields: Mapping[str, Json], level: str, path: JsonPath, problems: list[Problem]
+    fields: Mapping[str, Json], level: str, path: JsonPath, problems: list[ValidationProblem]
 ) -> dict[str, Json]:
     """Remove unimplemented and misplaced fields, and add a problem for each. Return the remaining fields."""
     messages = _REJECTED_FIELD_MESSAGES.get(level, {})
-    problems.extend(Problem((*path, name), messages[name]) for name in fields if name in messages)
+    problems.extend(ValidationProblem((*path, name), messages[name]) for name in fields if name in messages)
     return {name: value for name, value in fields.items() if name not in messages}
 
 
-def validate_name(name: str, rule: NameRule, path: JsonPath, problems: list[Problem]) -> None:
+def validate_name(name: str, rule: NameSyntaxRule, path: JsonPath, problems: list[ValidationProblem]) -> None:
     """Add a problem if a name does not match its rule."""
     if not rule.pattern.fullmatch(name):
-        problems.append(Problem(path, f"{name[:80]!r} is not a valid name: {rule.description}"))
+        problems.append(ValidationProblem(path, f"{name[:80]!r} is not a valid name: {rule.description}"))
 
 
 class SpecModel(BaseModel):

@@ -16,13 +16,13 @@ from typing import Annotated, Any, Literal, NamedTuple
 from pydantic import AfterValidator, Field, PlainValidator, TypeAdapter, ValidationError
 
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shorthands import OneOrMany, ShortForm, ShortFormModel
-from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, describe_value
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
+from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.scheduling.joins import ON_CASE, ON_EACH
 from warrener.scheduling.maps import MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
 from warrener.workflow.spec.base import SpecModel, validate_model
-from warrener.workflow.spec.kinds import UNRENDERED_CONTEXT, RelativePath
+from warrener.workflow.spec.task_kinds import UNRENDERED_CONTEXT, RelativePath
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 _PATH_ADAPTER = TypeAdapter(RelativePath)
@@ -104,7 +104,7 @@ class ForEachSpec(ShortFormModel):
         return {field: file for field, file in named.items() if file is not None}
 
 
-def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Problem]:
+def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
     """Yield a problem unless `for_each` has exactly one source of items. The loader has already embedded item files."""
     if for_each.made_by is not None:
         yield from _validate_generated_file(for_each, path)
@@ -113,25 +113,27 @@ def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Prob
             f"only the submitting client can read {file[:80]}; submit the workflow as a file, "
             "or list the items in over:"
         )
-        yield Problem(path, f"{message}; if a task creates the file, add made_by: TASK")
+        yield ValidationProblem(path, f"{message}; if a task creates the file, add made_by: TASK")
     elif (for_each.over is not None) == bool(for_each.matrix):
-        yield Problem(path, "set either over: with a list, or matrix: with lists to combine")
+        yield ValidationProblem(path, "set either over: with a list, or matrix: with lists to combine")
     if not for_each.matrix and (for_each.include or for_each.exclude):
-        yield Problem(path, "include and exclude require matrix; otherwise list the items in over:")
+        yield ValidationProblem(path, "include and exclude require matrix; otherwise list the items in over:")
 
 
-def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[Problem]:
+def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
     """Yield the problems of a `for_each` whose item file is written by another task (`made_by`).
 
     Templates in the file's path are checked only after they are rendered.
     """
     if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
-        yield Problem(path, "made_by requires exactly one of lines: and json_lines:, and no other source of items")
+        yield ValidationProblem(
+            path, "made_by requires exactly one of lines: and json_lines:, and no other source of items"
+        )
     for field, file in for_each.files.items():
         try:
             _PATH_ADAPTER.validate_python(file, context=UNRENDERED_CONTEXT)
         except ValidationError:
-            yield Problem(
+            yield ValidationProblem(
                 (*path, field), f"{file[:80]!r} must be a relative path inside the run directory, without '..'"
             )
 
@@ -163,11 +165,11 @@ class DependencySpec(ShortFormModel):
     """The case that the upstream switch must select, or a list of cases."""
 
 
-def parse_dependencies(raw: Json, path: JsonPath, problems: list[Problem]) -> tuple[Dependency, ...]:
+def parse_dependencies(raw: Json, path: JsonPath, problems: list[ValidationProblem]) -> tuple[Dependency, ...]:
     """Parse a task's `needs`, a list of task names or of mappings with a condition."""
     if not isinstance(raw, (list, tuple)):
         message = f"expected a list, got {describe_value(raw)}"
-        problems.append(Problem(path, f"{message}; write [{raw}]" if isinstance(raw, str) else message))
+        problems.append(ValidationProblem(path, f"{message}; write [{raw}]" if isinstance(raw, str) else message))
         return ()
     found: dict[str, Dependency] = {}
     for n, item in enumerate(raw):
@@ -176,30 +178,34 @@ def parse_dependencies(raw: Json, path: JsonPath, problems: list[Problem]) -> tu
             continue
         if found.setdefault(need.task, need) != need:
             message = f"'{need.task}' is listed twice with different conditions; keep one, or write case: [one, other]"
-            problems.append(Problem((*path, n), message))
+            problems.append(ValidationProblem((*path, n), message))
     return tuple(found.values())
 
 
-def _parse_dependency(item: Json, path: JsonPath, problems: list[Problem]) -> Dependency | None:
+def _parse_dependency(item: Json, path: JsonPath, problems: list[ValidationProblem]) -> Dependency | None:
     need = validate_model(DependencySpec, item, path, problems)
     if need is None:
         return None
     if need.each:
         if need.on or need.case:
             problems.append(
-                Problem(path, "each cannot be combined with on or case: it follows only the items that succeeded")
+                ValidationProblem(
+                    path, "each cannot be combined with on or case: it follows only the items that succeeded"
+                )
             )
         return Dependency(need.task, ON_EACH)
     if need.case is None:
         return Dependency(need.task, None if need.on in (None, "succeeded") else need.on)
     if need.on is not None:
         problems.append(
-            Problem(path, "on cannot be combined with case, which already implies that the switch succeeded; remove on")
+            ValidationProblem(
+                path, "on cannot be combined with case, which already implies that the switch succeeded; remove on"
+            )
         )
     return Dependency(need.task, f"{ON_CASE}:{','.join(need.case)}")
 
 
-class MapChain(NamedTuple):
+class ForEachChainLink(NamedTuple):
     """Links a task with an `each: true` dependency to the `for_each` task whose items it processes.
 
     `upstream` is the task that it depends on directly, `root` is the `for_each` task at the start of the chain, and
@@ -215,7 +221,7 @@ ChainRoot = tuple[str, str] | None
 """The `for_each` task at the start of a chain of `each` dependencies and its item variable's name, or None."""
 
 
-def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, ChainRoot]) -> MapChain | None:
+def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, ChainRoot]) -> ForEachChainLink | None:
     """Follow `each: true` dependencies upstream from the task `name` to a `for_each` task, or return None.
 
     `root_cache` caches the results by task name, because chains can be long and every task in a chain needs the result.
@@ -232,7 +238,7 @@ def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, C
             found = current, item if isinstance(item, str) else "item"
             break
     root_cache.update(dict.fromkeys(visited, found))
-    return None if found is None else MapChain(name, *found)
+    return None if found is None else ForEachChainLink(name, *found)
 
 
 def _walk_chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:

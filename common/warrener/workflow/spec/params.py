@@ -25,19 +25,19 @@ from urllib.parse import urlsplit
 from pydantic import Field, PlainValidator
 from pydantic_core import SchemaError, SchemaValidator, ValidationError
 
-from warrener.core.credentials import is_secret_reference
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.validation import (
+from warrener.core.redaction import is_secret_reference
+from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
-    Problem,
+    ValidationProblem,
     describe_value,
     find_non_json,
     format_name,
     format_problems,
 )
-from warrener.workflow.spec.base import NameRule, SpecModel, validate_model, validate_name
+from warrener.workflow.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
 
 MAX_MATCH_LENGTH = 10_000
 """The maximum length of a string that is matched against a pattern."""
@@ -107,7 +107,7 @@ def _build_validator(pattern: str) -> SchemaValidator:
         raise InvalidPatternError(reason[1] if reason else "it is too large") from None
 
 
-_PARAM_NAME_RULE = NameRule(
+_PARAM_NAME_RULE = NameSyntaxRule(
     re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}"),
     "a parameter name must have 1 to 64 letters, digits and _, and must not begin with a digit",
 )
@@ -174,7 +174,7 @@ ParamDeclarations = dict[str, ParamSpec | str | float | bool | list[Json] | None
 
 
 def parse_params(
-    raw_params: Mapping[str, Json], problems: list[Problem], base_path: JsonPath = PARAMS_PATH
+    raw_params: Mapping[str, Json], problems: list[ValidationProblem], base_path: JsonPath = PARAMS_PATH
 ) -> dict[str, ParamSpec]:
     """Parse the parameter declarations of a workflow, or the input fields of an approval, which have the same form.
 
@@ -188,7 +188,7 @@ def parse_params(
         message = (
             f"the patterns exceed {MAX_EXPANDED_PATTERN_LENGTH:,} characters in total after expanding their repetitions"
         )
-        problems.append(Problem(base_path, f"{message}; use + or * instead of large counts"))
+        problems.append(ValidationProblem(base_path, f"{message}; use + or * instead of large counts"))
         return {name: ParamSpec() for name in raw_params}
     return {name: _parse_param(name, spec, problems, base_path) for name, spec in raw_params.items()}
 
@@ -208,7 +208,7 @@ def resolve_params(
     """
     filled: dict[str, Json] = {}
     problems = [
-        Problem(
+        ValidationProblem(
             (*base_path, str(name)),
             "the workflow has no such parameter" if base_path is PARAMS_PATH else f"there is no such {label}",
             str(name),
@@ -222,7 +222,7 @@ def resolve_params(
             problems.extend(validate_param_value(spec, given[name], (*base_path, name)))
             filled[name] = given[name]
         elif spec.required:
-            problems.append(Problem((*base_path, name), f"this {label} is required, and none was given"))
+            problems.append(ValidationProblem((*base_path, name), f"this {label} is required, and none was given"))
         else:
             filled[name] = spec.default
     if problems:
@@ -230,7 +230,7 @@ def resolve_params(
     return filled
 
 
-def _parse_param(name: str, spec: Json, problems: list[Problem], base_path: JsonPath) -> ParamSpec:
+def _parse_param(name: str, spec: Json, problems: list[ValidationProblem], base_path: JsonPath) -> ParamSpec:
     """Parse one parameter. A mapping is a full declaration. Any other value is the default, and implies the type."""
     path: JsonPath = (*base_path, name)
     validate_name(name, _PARAM_NAME_RULE, path, problems)
@@ -247,7 +247,7 @@ def _parse_param(name: str, spec: Json, problems: list[Problem], base_path: Json
         problems.extend(validate_param_value(param.model_copy(update={"choices": None}), choice, (*path, "choices", n)))
     if "default" in spec:
         if param.required:
-            problems.append(Problem(path, "required: true and a default contradict each other; keep one"))
+            problems.append(ValidationProblem(path, "required: true and a default contradict each other; keep one"))
         if spec["default"] is not None:
             problems.extend(validate_param_value(param, spec["default"], (*path, "default")))
         return param
@@ -260,24 +260,28 @@ def _infer_type_from_rules(param: ParamSpec) -> ParamType | None:
     return None if param.min is param.max is None else "number"
 
 
-def _find_contradictions(param: ParamSpec, path: JsonPath) -> list[Problem]:
+def _find_contradictions(param: ParamSpec, path: JsonPath) -> list[ValidationProblem]:
     """Return a problem for each constraint of a parameter that is invalid or cannot be satisfied."""
-    found: list[Problem] = []
+    found: list[ValidationProblem] = []
     if param.type not in _NUMERIC_PARAM_TYPES:
         found += [
-            Problem((*path, name), f"{name} is for numbers, and this parameter is {_describe_type(param)}")
+            ValidationProblem((*path, name), f"{name} is for numbers, and this parameter is {_describe_type(param)}")
             for name in ("min", "max")
             if getattr(param, name) is not None
         ]
     if not found and param.min is not None and param.max is not None and param.min > param.max:
-        found.append(Problem(path, f"min ({param.min}) is larger than max ({param.max}), so no value is valid"))
+        found.append(
+            ValidationProblem(path, f"min ({param.min}) is larger than max ({param.max}), so no value is valid")
+        )
     if param.pattern is not None and param.type not in STRING_PARAM_TYPES:
-        found.append(Problem((*path, "pattern"), f"pattern is for text, and this parameter is {_describe_type(param)}"))
+        found.append(
+            ValidationProblem((*path, "pattern"), f"pattern is for text, and this parameter is {_describe_type(param)}")
+        )
     elif param.pattern is not None:
         try:
             validate_pattern(param.pattern)
         except InvalidPatternError as error:
-            found.append(Problem((*path, "pattern"), f"cannot be used: {error}"))
+            found.append(ValidationProblem((*path, "pattern"), f"cannot be used: {error}"))
     return found
 
 
@@ -296,15 +300,15 @@ def _has_type(value: Json, types: tuple[type, ...]) -> bool:
     return isinstance(value, types) and (bool in types or not isinstance(value, bool))
 
 
-def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[Problem]:
+def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[ValidationProblem]:
     """Return the problems of a value for a parameter. None is valid unless the parameter is required."""
     if value is None and not spec.required:
         return []
     if spec.type is not None and not _has_type(value, _PYTHON_TYPES[spec.type]):
         got = "" if spec.type == "secret" else f", got {describe_value(value)}"
-        return [Problem(path, f"expected {_TYPE_DESCRIPTIONS[spec.type]}{got}")]
+        return [ValidationProblem(path, f"expected {_TYPE_DESCRIPTIONS[spec.type]}{got}")]
     if message := _find_violation(spec, value):
-        return [Problem(path, message)]
+        return [ValidationProblem(path, message)]
     return [] if spec.choices is None else _validate_choice(spec.choices, value, path)
 
 
@@ -329,7 +333,7 @@ def _validate_pattern_match(pattern: str, value: str) -> str | None:
     )
 
 
-def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> list[Problem]:
+def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> list[ValidationProblem]:
     encoded = dump_json(value)  # Comparing JSON distinguishes 1 from true and from "1".
     if any(dump_json(choice) == encoded for choice in choices):
         return []
@@ -338,7 +342,7 @@ def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> 
         for choice in islice(choices, _MAX_LISTED_CHOICES)
     )
     more = f" and {len(choices) - _MAX_LISTED_CHOICES} more" if len(choices) > _MAX_LISTED_CHOICES else ""
-    return [Problem(path, f"expected one of {listed}{more}, got {describe_value(value)}", value, choices)]
+    return [ValidationProblem(path, f"expected one of {listed}{more}, got {describe_value(value)}", value, choices)]
 
 
 # ── Validation of file, URL and secret values ───────────────────────────────────────────────────────────────
@@ -381,7 +385,10 @@ _VALUE_VALIDATORS: dict[ParamType | None, Callable[[str], str | None]] = {
 
 
 def apply_env_values(
-    params: dict[str, ParamSpec], values: Mapping[str, Mapping[str, Json]], chosen: str | None, problems: list[Problem]
+    params: dict[str, ParamSpec],
+    values: Mapping[str, Mapping[str, Json]],
+    chosen: str | None,
+    problems: list[ValidationProblem],
 ) -> dict[str, ParamSpec]:
     """Return the parameter declarations with their defaults replaced by the entry `chosen` of the `values` field.
 
@@ -392,11 +399,15 @@ def apply_env_values(
             if name in params:
                 problems.extend(validate_param_value(params[name], value, ("values", env, name)))
             else:
-                problems.append(Problem(("values", env, name), "the workflow has no such parameter", name, params))
+                problems.append(
+                    ValidationProblem(("values", env, name), "the workflow has no such parameter", name, params)
+                )
     if chosen is None:
         return params
     if chosen not in values:
-        problems.append(Problem(("values",), f"the workflow has no values for '{format_name(chosen)}'", chosen, values))
+        problems.append(
+            ValidationProblem(("values",), f"the workflow has no values for '{format_name(chosen)}'", chosen, values)
+        )
         return params
     return params | {
         name: params[name].model_copy(update={"default": value, "required": False})

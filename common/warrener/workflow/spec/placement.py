@@ -11,10 +11,16 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from warrener.core.shorthands import OneOrMany, ShortForm, ShortFormModel
-from warrener.core.validation import describe_value
-from warrener.scheduling.task_policy import Affinity, CorruptPolicy, Preference, Spread, TaskPolicy
-from warrener.workflow.templates.requirements import parse_requirement
+from warrener.core.validation_messages import describe_value
+from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
+from warrener.scheduling.task_policy import (
+    CorruptTaskPolicy,
+    PlacementAffinity,
+    PlacementPreference,
+    PlacementSpread,
+    TaskPolicy,
+)
+from warrener.workflow.templates.requirement_expressions import parse_requirement
 
 MAX_PLACEMENT_RULES = 16
 """The maximum number of requirements of a task, and also the maximum number of its preferences."""
@@ -37,7 +43,7 @@ AttributeName = Annotated[str, AfterValidator(_validate_attribute_name)]
 RequirementList = Annotated[tuple[RequirementText, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()]
 
 
-class PreferenceSpec(Preference, ShortFormModel):
+class WorkerPreferenceSpec(PlacementPreference, ShortFormModel):
     """A condition that the task's worker should preferably meet, with a weight."""
 
     short_form = ShortForm("if", (str,), "a condition, or a mapping such as {if: ssd, weight: 30}")
@@ -45,16 +51,16 @@ class PreferenceSpec(Preference, ShortFormModel):
     condition: RequirementText = Field(alias="if")
 
 
-PreferenceList = Annotated[tuple[PreferenceSpec, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()]
+PreferenceList = Annotated[tuple[WorkerPreferenceSpec, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()]
 
 
-class SpreadSpec(Spread):
+class SpreadSpec(PlacementSpread):
     """Spreads the tasks of a run that have this field across locations, such as hosts."""
 
     by: AttributeName = "host"
 
 
-class AffinitySpec(Affinity):
+class AffinitySpec(PlacementAffinity):
     """Runs a task on the same host, or in the same other location, as related tasks.
 
     These are the upstream tasks in `with`, or else the run's first task that has this field.
@@ -66,7 +72,7 @@ class AffinitySpec(Affinity):
 
 def validate_stored_policy(policy: TaskPolicy) -> None:
     """Raise `ValueError` if a stored task policy is corrupt, or has a worker requirement that cannot be compiled."""
-    if isinstance(policy, CorruptPolicy):
+    if isinstance(policy, CorruptTaskPolicy):
         raise ValueError(f"its policy is invalid: {policy.error}")  # noqa: TRY004 - the stored value is invalid
     for text in policy.requires:
         parse_requirement(text)

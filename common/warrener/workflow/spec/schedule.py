@@ -24,11 +24,10 @@ from warrener.core.caches import cache_by_text
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shorthands import OneOrMany
 from warrener.core.timezones import DAY, SUPPORTED_YEARS, get_timezone, parse_datetime
-from warrener.core.validation import (
+from warrener.core.validation_messages import (
     JsonPath,
-    Problem,
+    ValidationProblem,
     describe_value,
     find_non_json,
     format_name,
@@ -36,6 +35,7 @@ from warrener.core.validation import (
     format_problems,
     suggest_name,
 )
+from warrener.core.yaml_shorthands import OneOrMany
 from warrener.messages.base import NameText
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.cron import (
@@ -55,7 +55,7 @@ from warrener.scheduling.timetables.schedule import (
     IntervalRecurrence,
     MisfirePolicy,
     OccurrenceOrder,
-    OccurrenceReason,
+    OccurrenceSkipReason,
     OverlapPolicy,
     Recurrence,
     Schedule,
@@ -67,7 +67,7 @@ from warrener.workflow.spec.secrets import validate_secret_params
 from warrener.workflow.spec.triggers import find_data_references
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import TemplateReferences, compile_template, iter_strings, render_value
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener.workflow.templates.time_filters import to_zoned_time
 
 MAX_CRON_LINES = 20
@@ -102,7 +102,7 @@ _DateList = Annotated[tuple[_ScheduleText, ...], Field(max_length=MAX_DATES), On
 _WholeSeconds = Annotated[PositiveDuration, AfterValidator(_validate_whole_seconds)]
 
 
-class DstSpec(SpecModel):
+class DaylightSavingSpec(SpecModel):
     """How to treat local times that a daylight saving time change skips or repeats."""
 
     missing: Literal["after", "skip"] = "after"
@@ -126,7 +126,7 @@ class ScheduleSpec(SpecModel):
     """An IANA time zone."""
     days: DayFields | None = None
     """Whether a day must match either or both day fields of a cron expression."""
-    dst: DstSpec = DstSpec()
+    dst: DaylightSavingSpec = DaylightSavingSpec()
     """The rules for daylight saving time changes."""
     excluded: _DateList = Field(default=(), alias="except")
     """The days to exclude: calendar names, dates, date ranges or cron expressions."""
@@ -166,7 +166,7 @@ class ScheduleWithCalendarsSpec(SpecModel):
 _MINUTES_PER_DAY = 24 * 60
 
 
-def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Problem]) -> DaySet:
+def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[ValidationProblem]) -> DaySet:
     """Return the days that a schedule's `except` field excludes. All calendars are validated, even unused ones."""
     named, calendars = fields.schedule.excluded, fields.calendars
     entries: dict[JsonPath, str] = {
@@ -179,7 +179,7 @@ def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Proble
             f"too many entries including the calendars; the maximum is {MAX_DATES:,}, "
             f"of which {MAX_CRON_LINES} can be cron expressions"
         )
-        problems.append(Problem(("schedule", "except"), message))
+        problems.append(ValidationProblem(("schedule", "except"), message))
         return excluded
     for path, text in entries.items():
         try:
@@ -189,7 +189,7 @@ def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Proble
                 else _parse_date_range(text, calendars if path[0] == "schedule" else ())
             )
         except ValueError as error:
-            problems.append(Problem(path, str(error)))
+            problems.append(ValidationProblem(path, str(error)))
             continue
         if path[0] == "schedule" or path[1] in named:
             excluded |= days
@@ -265,13 +265,13 @@ def has_same_times(rule: str | None, other: str | None) -> bool:
     return rule is not None and other is not None and bool(get_timing_fields(rule) == get_timing_fields(other))
 
 
-def parse_schedule(definition: Mapping[str, Json], problems: list[Problem]) -> Schedule | None:
+def parse_schedule(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> Schedule | None:
     """Parse the schedule of a definition. Return None if it has no schedule or if the schedule is invalid."""
     if (rule := serialize_schedule(definition)) is None:
         return None
     if len(rule) > _MAX_RULE_LENGTH:
         message = f"has {len(rule):,} characters including its calendars, and the maximum is {_MAX_RULE_LENGTH:,}"
-        problems.append(Problem(("schedule",), message))
+        problems.append(ValidationProblem(("schedule",), message))
         return None
     fields = validate_model(ScheduleWithCalendarsSpec, _extract_schedule_fields(definition), (), problems)
     if fields is None:
@@ -283,7 +283,7 @@ def parse_schedule(definition: Mapping[str, Json], problems: list[Problem]) -> S
 
 
 def _load_schedule_uncached(rule: str) -> Schedule:
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     if (schedule := parse_schedule(_decode_rule(rule), problems)) is None:
         raise InvalidWorkflowError(
             format_problems(problems) or ["schedule: the stored schedule is corrupt; deploy the workflow again"]
@@ -312,7 +312,7 @@ def _extract_schedule_fields(definition: Mapping[str, Json]) -> dict[str, Json]:
 class _ScheduleParser:
     def __init__(self, fields: ScheduleWithCalendarsSpec) -> None:
         self._fields, self._zone = fields.schedule, get_timezone("UTC")
-        self.problems: list[Problem] = []
+        self.problems: list[ValidationProblem] = []
         self._warnings: list[str] = []
         with self._catch_errors("zone"):
             self._zone = get_timezone(self._fields.zone)
@@ -330,18 +330,18 @@ class _ScheduleParser:
             *self._parse_fixed_times(),
         ]
         recurrences = [self._apply_exclusions(recurrence) for recurrence in declared]
-        omitted: dict[OccurrenceReason, list[Recurrence]] = {}
+        omitted: dict[OccurrenceSkipReason, list[Recurrence]] = {}
         if crons and fields.zone != "UTC":
             wall_clock_rules = [
                 recurrence
                 for recurrence in recurrences
                 if isinstance(recurrence, CronRecurrence) and not recurrence.cron.is_hourly
             ]
-            omitted[OccurrenceReason.MISSING] = [
+            omitted[OccurrenceSkipReason.MISSING] = [
                 replace(recurrence, dst_policy=DstPolicy(timedelta.max)) for recurrence in wall_clock_rules
             ]
         if self._excluded_days:
-            omitted[OccurrenceReason.CALENDAR] = [*declared]
+            omitted[OccurrenceSkipReason.CALENDAR] = [*declared]
         ends_at = self._parse_time(fields.until, "until", is_end=True)
         timetable = Timetable(recurrences, omitted, self._starts_at or MIN_DATETIME, ends_at or MAX_DATETIME)
         if timetable.ends_at <= timetable.begins_at:
@@ -468,7 +468,7 @@ class _ScheduleParser:
             self._add_problem(str(error), *path)
 
     def _add_problem(self, message: str, *path: str | int) -> None:
-        self.problems.append(Problem(("schedule", *path), message))
+        self.problems.append(ValidationProblem(("schedule", *path), message))
 
 
 _PARAMS_PATH: JsonPath = ("schedule", "params")
@@ -477,7 +477,7 @@ _ALLOWED_REFERENCES = TemplateReferences(names=frozenset(_TEMPLATE_VARIABLES))
 _MAX_PARAMS_CHARS = 128 * 1024
 
 
-def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: EvaluationBudget) -> dict[str, Json]:
+def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: TemplateCostBudget) -> dict[str, Json]:
     """Render the parameters of the scheduled run that is due at `logical`. Raise `InvalidWorkflowError` on failure."""
     if not schedule.params:
         return {}
@@ -487,9 +487,9 @@ def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: E
         name: moment and to_zoned_time(moment, schedule.zone)
         for name, moment in zip(_TEMPLATE_VARIABLES, timestamps, strict=True)
     }
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     params: dict[str, Json] = render_value(
-        schedule.params, context, RenderBudget(eval_budget, _MAX_PARAMS_CHARS), _PARAMS_PATH, problems
+        schedule.params, context, TemplateOutputBudget(eval_budget, _MAX_PARAMS_CHARS), _PARAMS_PATH, problems
     )
     if problems := problems or list(find_non_json(params, _PARAMS_PATH)):
         raise InvalidWorkflowError(format_problems(problems))
@@ -498,7 +498,7 @@ def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: E
 
 def validate_templated_params(
     given: Mapping[str, Json], specs: Mapping[str, ParamSpec], path: JsonPath
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield a problem for each unknown, missing or invalid parameter that a schedule or trigger passes to its runs.
 
     A value that contains a template is not checked against the parameter's type and constraints.
@@ -506,23 +506,23 @@ def validate_templated_params(
     yield from validate_secret_params(given, specs, path)
     for name, spec in specs.items():
         if spec.required and name not in given:
-            yield Problem(path, f"the parameter {name} is required; set it here as {name}: VALUE")
+            yield ValidationProblem(path, f"the parameter {name} is required; set it here as {name}: VALUE")
     for name, value in given.items():
         if name not in specs:
-            yield Problem((*path, name), "the workflow has no such parameter", name, specs)
+            yield ValidationProblem((*path, name), "the workflow has no such parameter", name, specs)
         elif not any(TEMPLATE_OPEN in text for _, text in iter_strings(value, ())):
             yield from validate_param_value(specs[name], value, (*path, name))
 
 
-def validate_schedule_params(schedule: Schedule, specs: Mapping[str, ParamSpec]) -> Iterator[Problem]:
+def validate_schedule_params(schedule: Schedule, specs: Mapping[str, ParamSpec]) -> Iterator[ValidationProblem]:
     """Yield the problems that a schedule's parameters would have at every occurrence."""
     yield from validate_templated_params(schedule.params, specs, _PARAMS_PATH)
     for path, text in iter_strings(schedule.params, _PARAMS_PATH):
         try:
             if TEMPLATE_OPEN in text and compile_template(text).references | _ALLOWED_REFERENCES != _ALLOWED_REFERENCES:
-                yield Problem(path, "the templates of a schedule can use only logical, previous and next")
+                yield ValidationProblem(path, "the templates of a schedule can use only logical, previous and next")
         except TemplateError as problem:
-            yield Problem(path, str(problem))
+            yield ValidationProblem(path, str(problem))
 
 
 _UTC_DATE_PATTERN = re.compile(

@@ -12,9 +12,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
-from warrener.core.credentials import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
 from warrener.core.json_utils import Json
-from warrener.core.validation import JsonPath, Problem
+from warrener.core.redaction import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
+from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.workflow.spec.params import ParamSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import iter_strings
@@ -32,7 +32,7 @@ def is_secret_parameter(value: Json, params: Mapping[str, ParamSpec]) -> bool:
 
 def find_misplaced_secrets(
     used: frozenset[str], path: JsonPath, text: str, params: Mapping[str, ParamSpec]
-) -> list[Problem]:
+) -> list[ValidationProblem]:
     """Return a problem for each secret parameter that a template uses where no worker would resolve it.
 
     Args:
@@ -50,15 +50,15 @@ def find_misplaced_secrets(
     ]
 
 
-def _build_misplaced_problem(path: JsonPath, name: str) -> Problem:
-    return Problem(
+def _build_misplaced_problem(path: JsonPath, name: str) -> ValidationProblem:
+    return ValidationProblem(
         path,
         f"params.{name} is a secret, which can be used only as a whole value in the env of a job; "
         f'write env: {{NAME: "{{{{ params.{name} }}}}"}}, and read $NAME in the job',
     )
 
 
-def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path: JsonPath) -> list[Problem]:
+def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path: JsonPath) -> list[ValidationProblem]:
     """Move the variables that refer to secrets from `env` to `secrets`, in place.
 
     Args:
@@ -69,7 +69,7 @@ def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path
     Returns:
         A problem for each variable that looks like a reference but has neither of the two valid forms.
     """
-    env, problems = spec.get("env"), list[Problem]()
+    env, problems = spec.get("env"), list[ValidationProblem]()
     if not isinstance(env, dict):
         return problems
     secrets: dict[str, Json] = {}
@@ -79,9 +79,13 @@ def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path
         if is_secret_reference(value) or is_secret_parameter(value, params):
             secrets[name] = value
         elif TEMPLATE_OPEN in value and SECRET_PREFIX in value:
-            problems.append(Problem((*path, "env", name), f"a template cannot choose a secret; {_SYNTAX_HINT}"))
+            problems.append(
+                ValidationProblem((*path, "env", name), f"a template cannot choose a secret; {_SYNTAX_HINT}")
+            )
         elif value.startswith(SECRET_PREFIX):
-            problems.append(Problem((*path, "env", name), f"this is not a valid secret name: {SECRET_NAME_RULE}"))
+            problems.append(
+                ValidationProblem((*path, "env", name), f"this is not a valid secret name: {SECRET_NAME_RULE}")
+            )
     if secrets:
         spec["env"] = {name: value for name, value in env.items() if name not in secrets}
         spec["secrets"] = secrets
@@ -93,7 +97,7 @@ def validate_secret_params(
     specs: Mapping[str, ParamSpec],
     path: JsonPath,
     caller_params: Mapping[str, ParamSpec] | None = None,
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     """Yield a problem for each unsafe way of passing a secret as a parameter to another run.
 
     A template must not choose the value of a `secret` parameter, and a secret must not be passed to a parameter of
@@ -112,9 +116,11 @@ def validate_secret_params(
         if specs[name].type != "secret":
             if is_passed_on:
                 message = f"the value is a secret, and the parameter {name} is not; give that parameter the type secret"
-                yield Problem((*path, name), message)
+                yield ValidationProblem((*path, name), message)
         elif isinstance(value, str) and TEMPLATE_OPEN in value and not is_passed_on:
-            yield Problem((*path, name), f"{name} is a secret, which a template cannot choose; {_SYNTAX_HINT}")
+            yield ValidationProblem(
+                (*path, name), f"{name} is a secret, which a template cannot choose; {_SYNTAX_HINT}"
+            )
 
 
 def find_secret_references(value: Json) -> set[str]:

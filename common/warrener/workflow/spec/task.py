@@ -22,10 +22,17 @@ from pydantic import AfterValidator, ConfigDict, Field, PlainValidator
 from warrener.core.errors import FailureCause
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.core.shorthands import OneOrMany, ParsedAs, ShortForm, ShortFormModel, accept_boolean, ensure_list
+from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import validate_wall_time
-from warrener.core.validation import JsonPath, describe_value, format_name
+from warrener.core.validation_messages import JsonPath, describe_value, format_name
+from warrener.core.yaml_shorthands import (
+    OneOrMany,
+    SchemaInputType,
+    ShortForm,
+    ShortFormModel,
+    accept_boolean,
+    ensure_list,
+)
 from warrener.messages.base import NameText
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.limits import (
@@ -50,12 +57,19 @@ from warrener.scheduling.task_policy import (
     TaskPolicy,
 )
 from warrener.workflow.spec.base import SpecModel
-from warrener.workflow.spec.control_flow import Dependency, DependencySpec, ForEachSpec, MapChain, RepeatSpec
-from warrener.workflow.spec.data import TaskDataSpec
-from warrener.workflow.spec.external import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
-from warrener.workflow.spec.kinds import CallSpec, EnvSpec, JobSpec, StageItemSpec, SwitchSpec, TemplateText
+from warrener.workflow.spec.control_flow import Dependency, DependencySpec, ForEachChainLink, ForEachSpec, RepeatSpec
+from warrener.workflow.spec.data_fields import TaskDataFieldsSpec
+from warrener.workflow.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflow.spec.params import ParamDeclarations
 from warrener.workflow.spec.placement import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
+from warrener.workflow.spec.task_kinds import (
+    EnvironmentTaskSpec,
+    FunctionCallSpec,
+    JobSpec,
+    StageItemSpec,
+    SwitchSpec,
+    TemplateText,
+)
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_template
 
@@ -95,7 +109,7 @@ def _validate_limit_name(name: str) -> str:
     return name
 
 
-class LimitSpec(ShortFormModel):
+class LimitUseSpec(ShortFormModel):
     """A task's use of a named concurrency limit that all runs share."""
 
     short_form = ShortForm("name", (str,), "names such as licence, or {name: tape, units: 2, keep: task}")
@@ -111,7 +125,7 @@ class LimitSpec(ShortFormModel):
         return LimitUse(self.name, self.units, self.keep)
 
 
-def _reject_duplicate_limits(limits: tuple[LimitSpec, ...]) -> tuple[LimitSpec, ...]:
+def _reject_duplicate_limits(limits: tuple[LimitUseSpec, ...]) -> tuple[LimitUseSpec, ...]:
     for name, count in Counter(limit.name for limit in limits).items():
         if count > 1:
             raise ValueError(f"{format_name(name)} is listed twice")
@@ -119,7 +133,10 @@ def _reject_duplicate_limits(limits: tuple[LimitSpec, ...]) -> tuple[LimitSpec, 
 
 
 LimitList = Annotated[
-    tuple[LimitSpec, ...], Field(max_length=MAX_LIMITS_PER_TASK), OneOrMany(), AfterValidator(_reject_duplicate_limits)
+    tuple[LimitUseSpec, ...],
+    Field(max_length=MAX_LIMITS_PER_TASK),
+    OneOrMany(),
+    AfterValidator(_reject_duplicate_limits),
 ]
 
 
@@ -184,17 +201,17 @@ def _validate_condition(value: Json) -> str | bool:
 WhenCondition = Annotated[str | bool, PlainValidator(_validate_condition, json_schema_input_type=str | bool)]
 
 
-class CleanupSpec(SpecModel):
+class CleanupTaskSpec(SpecModel):
     """The `cleanup` field of a task."""
 
     of: str = Field(min_length=1, max_length=128)
     """The name of the task to clean up after."""
 
 
-class ApproveSpec(ApprovalPolicy):
+class ApprovalGateSpec(ApprovalPolicy):
     """The `approve` field of a task."""
 
-    fields: Annotated[Any, ParsedAs(ParamDeclarations)] = None
+    fields: Annotated[Any, SchemaInputType(ParamDeclarations)] = None
     """The values to request, declared like parameters. The response becomes the task's output."""
 
     def to_policy(self) -> ApprovalPolicy:
@@ -210,7 +227,7 @@ def _require_one_kind(schema: dict[str, Any]) -> None:
     schema["oneOf"] = [*({"required": [name]} for name in KIND_FIELDS), requests_values]
 
 
-class TaskFieldsSpec(TaskDataSpec, TaskDefaultsSpec):
+class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """A task.
 
     `needs` and the `KIND_FIELDS` are validated separately, so that tasks that differ only in those share one instance.
@@ -218,7 +235,7 @@ class TaskFieldsSpec(TaskDataSpec, TaskDefaultsSpec):
 
     model_config = ConfigDict(json_schema_extra=_require_one_kind)
 
-    needs: Annotated[Any, ParsedAs(list[DependencySpec])] = ()
+    needs: Annotated[Any, SchemaInputType(list[DependencySpec])] = ()
     """The tasks that must succeed first. Tasks that templates or `environment` refer to are added automatically."""
     site: SiteName = ""
     """The site where the task runs, if it differs from the run's site."""
@@ -234,7 +251,7 @@ class TaskFieldsSpec(TaskDataSpec, TaskDefaultsSpec):
     """Runs the task once for each item of a list, or of an expression that evaluates to a list."""
     delay: Duration | None = None
     """How long the task waits after it could otherwise start."""
-    approve: Annotated[ApproveSpec | None, accept_boolean(ApproveSpec, "{timeout: 2h}")] = None
+    approve: Annotated[ApprovalGateSpec | None, accept_boolean(ApprovalGateSpec, "{timeout: 2h}")] = None
     """Requires manual approval before the task starts. With `fields`, the task only collects the response."""
     abort_on: AbortOnSpec | None = None
     """An exit code that immediately ends the whole run."""
@@ -246,25 +263,25 @@ class TaskFieldsSpec(TaskDataSpec, TaskDefaultsSpec):
     """The name of the task that added this one. Warrener sets this field."""
     repeat: RepeatSpec | None = None
     """Runs the task in a loop. Templates can use `iteration` and `previous_output`."""
-    cleanup: CleanupSpec | None = None
+    cleanup: CleanupTaskSpec | None = None
     """Makes this a cleanup task, which runs after the named task and all its direct dependents have finished."""
     group: str | None = Field(default=None, min_length=1, max_length=128)
     """The task's group. The top-level `groups` limits how many of its tasks run concurrently."""
     description: str = ""
     """A description of the task."""
-    env: Annotated[Any, ParsedAs(EnvSpec)] = None
+    env: Annotated[Any, SchemaInputType(EnvironmentTaskSpec)] = None
     """An environment to build, or to reuse if it already exists."""
-    stage: Annotated[Any, ParsedAs(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
+    stage: Annotated[Any, SchemaInputType(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
     """The files to stage in or out, in order."""
-    job: Annotated[Any, ParsedAs(JobSpec)] = None
+    job: Annotated[Any, SchemaInputType(JobSpec)] = None
     """A command to run in the run directory."""
-    call: Annotated[Any, ParsedAs(CallSpec)] = None
+    call: Annotated[Any, SchemaInputType(FunctionCallSpec)] = None
     """A call of a Python function in your own worker."""
-    external: Annotated[Any, ParsedAs(ExternalJobSpec)] = None
+    external: Annotated[Any, SchemaInputType(ExternalJobSpec)] = None
     """A job that an external system runs."""
-    switch: Annotated[Any, ParsedAs(SwitchSpec)] = None
+    switch: Annotated[Any, SchemaInputType(SwitchSpec)] = None
     """Selects one case and does no other work. Tasks depend on a case with `needs: [{task: …, case: …}]`."""
-    workflow: Annotated[Any, ParsedAs(str)] = None
+    workflow: Annotated[Any, SchemaInputType(str)] = None
     """The sub-workflow to run, from the top-level `workflows`."""
     params: dict[str, Any] | None = None
     """The parameters for the sub-workflow."""
@@ -292,7 +309,7 @@ class TaskSpec:
     cleanup_of: str | None = None
     """The name of the task that this task cleans up after."""
     repeat: RepeatSpec | None = None
-    chain: MapChain | None = None
+    chain: ForEachChainLink | None = None
     """The link to the `for_each` task whose items this task processes, if it has an `each: true` dependency."""
     explicit_fields: frozenset[str] = frozenset()
     """Which of `priority` and `retry` the workflow sets explicitly. A task class does not override them."""
@@ -338,7 +355,7 @@ If the calling task sets them itself, they apply to the child run as a whole.
 """
 
 
-class InheritedSpec(SpecModel):
+class InheritedSettingsSpec(SpecModel):
     """The settings that a sub-workflow inherits from its calling task and workflow, and cannot override."""
 
     workflows: tuple[str, ...] = Field(default=(), max_length=100)

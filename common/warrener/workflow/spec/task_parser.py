@@ -17,12 +17,12 @@ from pydantic import ValidationError
 
 from warrener.core import task_queues
 from warrener.core.json_utils import Json
-from warrener.core.kinds import MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
+from warrener.core.task_kinds import MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES
-from warrener.core.validation import (
+from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
-    Problem,
+    ValidationProblem,
     convert_validation_error,
     describe_value,
     format_name,
@@ -33,7 +33,7 @@ from warrener.scheduling.limits import format_limit_uses, merge_limit_uses
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.spec.base import NameRule, reject_unsupported_fields, validate_model, validate_name
+from warrener.workflow.spec.base import NameSyntaxRule, reject_unsupported_fields, validate_model, validate_name
 from warrener.workflow.spec.control_flow import (
     ChainRoot,
     Dependency,
@@ -42,13 +42,12 @@ from warrener.workflow.spec.control_flow import (
     parse_dependencies,
     validate_item_source,
 )
-from warrener.workflow.spec.data import DeferSpec, apply_data_settings, parse_task_data
-from warrener.workflow.spec.external import EXTERNAL_FIELD, convert_to_call
-from warrener.workflow.spec.kinds import KIND_SPECS, NON_TEMPLATE_FIELDS, UNRENDERED_CONTEXT, ResourcesSpec
+from warrener.workflow.spec.data_fields import DeferredCompletionSpec, apply_data_settings, parse_task_data
+from warrener.workflow.spec.external_jobs import EXTERNAL_FIELD, convert_to_call
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.task import (
     KIND_FIELDS,
-    InheritedSpec,
+    InheritedSettingsSpec,
     TaskDefaultsSpec,
     TaskFieldsSpec,
     TaskSpec,
@@ -56,17 +55,18 @@ from warrener.workflow.spec.task import (
     merge_defaults,
     should_retry_whole_run,
 )
+from warrener.workflow.spec.task_kinds import KIND_SPECS, NON_TEMPLATE_FIELDS, UNRENDERED_CONTEXT, ResourcesSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import check_cpu_limit
 
 
 @dataclass(frozen=True, slots=True)
-class KindSpecParser:
+class TaskKindSpecParser:
     """Parses the sections that say what tasks do, such as `job` or `call`, and collects their problems."""
 
     raw_tasks: Mapping[str, Json]
     """The tasks as written in the definition."""
-    problems: list[Problem]
+    problems: list[ValidationProblem]
 
     def parse(self, kind: TaskKind, raw: Json, path: JsonPath) -> dict[str, Json] | None:
         """Validate a task's `job`, `call` or similar section, and return it unrendered, or None if it is invalid.
@@ -80,7 +80,9 @@ class KindSpecParser:
         else:
             expected = "a list of {from: …, to: …}" if kind is TaskKind.STAGE else "a mapping"
             self.problems.append(
-                Problem(path, f"expected {expected}, got {describe_value(raw)}{_suggest_long_form(kind, raw)}")
+                ValidationProblem(
+                    path, f"expected {expected}, got {describe_value(raw)}{_suggest_long_form(kind, raw)}"
+                )
             )
             return None
         if kind is TaskKind.JOB and "environment" in spec:
@@ -103,14 +105,14 @@ class KindSpecParser:
             "memory": task.retry.grow.memory and not has_memory and "write job: {resources: {memory: 4GiB}}",
         }
         self.problems.extend(
-            Problem((*path, "retry", "grow", resource), f"the task sets no {resource} to grow; {advice}")
+            ValidationProblem((*path, "retry", "grow", resource), f"the task sets no {resource} to grow; {advice}")
             for resource, advice in missing.items()
             if advice
         )
         steps = task.retry.grow.timeout
         if task.timeout and isinstance(steps, tuple) and steps[0] <= task.timeout.total_seconds():
             message = "the first step must be longer than the task's timeout, which applies to the first attempt"
-            self.problems.append(Problem((*path, "retry", "grow", "timeout"), message))
+            self.problems.append(ValidationProblem((*path, "retry", "grow", "timeout"), message))
 
     def apply_time_resource(
         self, spec: dict[str, Json], task: TaskFieldsSpec, path: JsonPath, *, has_explicit_timeout: bool
@@ -118,7 +120,7 @@ class KindSpecParser:
         """Move a job's `resources.time` to the task's timeout. It is a problem if both are set and differ."""
         if not isinstance(spec["resources"], dict):
             message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
-            self.problems.append(Problem((*path, TaskKind.JOB.value, "resources"), message))
+            self.problems.append(ValidationProblem((*path, TaskKind.JOB.value, "resources"), message))
             return spec, task
         resources = dict(spec["resources"])
         time = ResourcesSpec.model_validate({"time": resources.pop("time", None)}).time
@@ -128,7 +130,7 @@ class KindSpecParser:
             return spec, task
         if has_explicit_timeout and task.timeout not in (None, time):
             message = "conflicts with the task's timeout, which means the same; set only one of the two"
-            self.problems.append(Problem((*path, TaskKind.JOB.value, "resources", "time"), message))
+            self.problems.append(ValidationProblem((*path, TaskKind.JOB.value, "resources", "time"), message))
         return spec, task.model_copy(update={"timeout": time})
 
     def _resolve_environment(self, spec: dict[str, Json], path: JsonPath) -> dict[str, Json]:
@@ -147,7 +149,7 @@ class KindSpecParser:
             message = f"there is no task '{format_name(name)}'; environment must be the name of an env task"
         else:
             message = f"expected an env task's name, got {describe_value(name)}"
-        self.problems.append(Problem(path, message + suggestion))
+        self.problems.append(ValidationProblem(path, message + suggestion))
         return {field: value for field, value in spec.items() if field != "environment"}
 
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
@@ -180,7 +182,7 @@ def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
     return ""
 
 
-TASK_NAME_RULE = NameRule(
+TASK_NAME_RULE = NameSyntaxRule(
     re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,126}[A-Za-z0-9])?"),
     "a task name must have 1 to 128 letters, digits, dots, - and _, and begin and end with a letter or digit",
 )
@@ -190,11 +192,11 @@ _MAX_GROUP_COMPARISONS = 10
 """The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
 
 
-def parse_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
+def parse_defaults(fields: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:
     """Parse the workflow's `defaults` for its tasks."""
     supported = reject_unsupported_fields(fields, "task", ("defaults",), problems)
     if supported.pop("site", None) is not None:
-        problems.append(Problem(("defaults", "site"), "set the run's site at the top level, next to tasks:"))
+        problems.append(ValidationProblem(("defaults", "site"), "set the run's site at the top level, next to tasks:"))
     return supported if validate_model(TaskDefaultsSpec, supported, ("defaults",), problems) else {}
 
 
@@ -204,14 +206,14 @@ class TaskParser:
 
     defaults: Mapping[str, Json]
     raw_tasks: Mapping[str, Json]
-    problems: list[Problem]
+    problems: list[ValidationProblem]
     finally_tasks: Collection[str] = ()
     """The names of the `finally` tasks, which start after all other tasks have finished."""
     groups: Mapping[str, int] = field(default_factory=dict)
     """The limits of the workflow's groups. The group "" contains every task."""
     map_groups: dict[str, int] = field(default_factory=dict, init=False)
     """The limits of the implicit groups for the maps with `max_parallel` that have been parsed so far."""
-    inherited: InheritedSpec = field(default_factory=InheritedSpec)
+    inherited: InheritedSettingsSpec = field(default_factory=InheritedSettingsSpec)
     _task_cache: dict[str, TaskSpec] = field(default_factory=dict)
     """Valid tasks, keyed by their text without `needs`. Large workflows contain many nearly identical tasks."""
     _fields_cache: dict[str, TaskFieldsSpec] = field(default_factory=dict)
@@ -242,11 +244,11 @@ class TaskParser:
                 self._task_cache[text] = shared
         if shared.policy.handles_failure and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
             text = "handles_failure: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
-            self.problems.append(Problem(path, text))
+            self.problems.append(ValidationProblem(path, text))
         for other in shared.policy.together.tasks if shared.policy.together else ():
             if all(need.task != other for need in needs):
                 text = f"'{format_name(other)}' must run first; add it to needs as well"
-                self.problems.append(Problem((*path, "together", "with"), text))
+                self.problems.append(ValidationProblem((*path, "together", "with"), text))
         task = replace(shared, name=name, needs=needs)
         return task if all(need.condition != ON_EACH for need in needs) else self._link_map_chain(task)
 
@@ -274,7 +276,7 @@ class TaskParser:
         elif task.policy.join is JoinMode.ANY and len(task.needs) > 1:
             message = f"with join: any, the task could start before '{name}' has any items; use another join"
         if message is not None or found is None:
-            self.problems.append(Problem((*task.task_path, "needs"), message or ""))
+            self.problems.append(ValidationProblem((*task.task_path, "needs"), message or ""))
             return task
         return replace(
             task, spec=dict(task.spec), for_each=ForEachSpec.model_validate({"as": found.item_name}), chain=found
@@ -289,7 +291,7 @@ class TaskParser:
         if not isinstance(raw, dict):
             hint = "; write {job: {shell: …}} for a command" if isinstance(raw, str) else ""
             message = f"expected a mapping with one of {', '.join(KIND_FIELDS)}, got {describe_value(raw)}{hint}"
-            self.problems.append(Problem(path, message))
+            self.problems.append(ValidationProblem(path, message))
             return None
         fields = reject_unsupported_fields(raw, "task", path, self.problems)
         input_fields = approve.get("fields") if isinstance(approve := fields.get("approve"), dict) else None
@@ -304,13 +306,13 @@ class TaskParser:
         if kind is TaskKind.WORKFLOW:
             fields = {**fields, kind.value: {"name": fields[kind], "params": fields.get("params") or {}}}
         elif "params" in fields:
-            self.problems.append(Problem((*path, "params"), "only a task with workflow: can have params"))
+            self.problems.append(ValidationProblem((*path, "params"), "only a task with workflow: can have params"))
         if kind is TaskKind.CALL and EXTERNAL_FIELD in fields:
             call = convert_to_call(fields, path, self.problems)
             if call is None or task is None:
                 return None
             # The timeout applies to the external job, not to the call that launches it.
-            defer = (task.defer or DeferSpec()).model_copy(update={"timeout": task.timeout})
+            defer = (task.defer or DeferredCompletionSpec()).model_copy(update={"timeout": task.timeout})
             fields, task = {**fields, "call": call}, task.model_copy(update={"timeout": None, "defer": defer})
         return self._build_task(name, task, kind, fields)
 
@@ -318,7 +320,7 @@ class TaskParser:
         self, name: str, task: TaskFieldsSpec | None, kind: TaskKind | None, fields: Mapping[str, Json]
     ) -> TaskSpec | None:
         path: JsonPath = ("tasks", name)
-        spec_parser = KindSpecParser(self.raw_tasks, self.problems)
+        spec_parser = TaskKindSpecParser(self.raw_tasks, self.problems)
         spec = spec_parser.parse(kind, fields[kind], (*path, kind.value)) if kind else None
         if task is None or kind is None or spec is None:
             return None
@@ -338,7 +340,7 @@ class TaskParser:
         is_finally = name in self.finally_tasks
         if task.group is not None and self._is_misspelled_group(task.group):
             message = f"there is no group '{task.group[:80]}' in groups:"
-            self.problems.append(Problem((*path, "group"), message, task.group, self.groups))
+            self.problems.append(ValidationProblem((*path, "group"), message, task.group, self.groups))
         groups = tuple(group for group in ("", task.group) if group in self.groups)
         if (for_each := task.for_each) is not None:
             self.problems.extend(validate_item_source(for_each, (*path, "for_each")))
@@ -355,7 +357,8 @@ class TaskParser:
         policy = _build_policy(task, spec, is_finally=is_finally).model_copy(update=updates)
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         self.problems.extend(
-            Problem((*path, field), message) for field, message in _find_conflicts(task, kind, is_finally=is_finally)
+            ValidationProblem((*path, field), message)
+            for field, message in _find_conflicts(task, kind, is_finally=is_finally)
         )
         cleanup_of = None if task.cleanup is None else task.cleanup.of
         return TaskSpec(
@@ -381,7 +384,9 @@ class TaskParser:
         self, task: TaskFieldsSpec, fields: Mapping[str, Json], path: JsonPath
     ) -> TaskFieldsSpec:
         """Validate the fields of a sub-workflow task, and drop the defaults that apply to its child tasks instead."""
-        self.problems.extend(Problem((*path, name), message) for name, message in find_unsupported_fields(task, fields))
+        self.problems.extend(
+            ValidationProblem((*path, name), message) for name, message in find_unsupported_fields(task, fields)
+        )
         if "timeout" not in fields:
             task = task.model_copy(update={"timeout": None})
         # An update marks the field as explicitly set, and an explicit `retry` disables the retries of the task's class.
@@ -420,7 +425,7 @@ class TaskParser:
         elif not found and "awaits" in fields:
             detail += "; put awaits on the task that has to wait"
         self.problems.append(
-            Problem(path, f"a task must have exactly one of {', '.join(KIND_FIELDS)}; this one {detail}")
+            ValidationProblem(path, f"a task must have exactly one of {', '.join(KIND_FIELDS)}; this one {detail}")
         )
         return None
 
@@ -431,13 +436,13 @@ class TaskParser:
             message = (
                 f"the response is the task's output, so the task cannot also have {found[0]}; move that to another task"
             )
-            self.problems.append(Problem(fields_path, message))
+            self.problems.append(ValidationProblem(fields_path, message))
         if isinstance(input_fields, dict):
             specs = parse_params(input_fields, self.problems, fields_path)
             approve = fields[TaskKind.APPROVE]
             if isinstance(approve, dict) and approve.get("default") == "approve":
                 self.problems.extend(
-                    Problem(
+                    ValidationProblem(
                         (*fields_path, name),
                         "the field would have no value if the approval times out; give it a default",
                     )
@@ -518,7 +523,7 @@ def _to_seconds(duration: timedelta | None) -> float | None:
 
 
 def assign_sites(
-    tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[Problem]
+    tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[ValidationProblem]
 ) -> tuple[TaskSpec, ...]:
     """Return the tasks, with those that need the run directory pinned to the site that holds it.
 
@@ -530,7 +535,9 @@ def assign_sites(
     stages = [task for task in pinned if task.kind is TaskKind.STAGE]
     site = site or next((task.scheduling_key.site for task in stages), "")
     message = f"staging must run at site {site}, which holds the run directory; use sftp: for files on other hosts"
-    problems.extend(Problem((*task.task_path, "site"), message) for task in stages if task.scheduling_key.site != site)
+    problems.extend(
+        ValidationProblem((*task.task_path, "site"), message) for task in stages if task.scheduling_key.site != site
+    )
     tasks = tuple(_pin_to_site(site, tasks)) if site else tasks
     problems.extend(_validate_environment_sites(tasks, raw_tasks))
     return tasks
@@ -550,7 +557,9 @@ def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
         yield replace(task, scheduling_key=key, policy=policies[id(task.policy)])
 
 
-def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[str, Json]) -> Iterator[Problem]:
+def _validate_environment_sites(
+    tasks: Sequence[TaskSpec], raw_tasks: Mapping[str, Json]
+) -> Iterator[ValidationProblem]:
     """Yield a problem for each job whose environment may be built at another site.
 
     The site of a named target is not known at this point.
@@ -569,4 +578,4 @@ def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[st
                     "an environment can be used only at the site where it is built; "
                     f"give this job and '{name}' the same site"
                 )
-                yield Problem((*task.spec_path, "environment"), message)
+                yield ValidationProblem((*task.spec_path, "environment"), message)

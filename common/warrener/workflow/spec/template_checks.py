@@ -16,10 +16,10 @@ from contextlib import suppress
 from typing import Any
 
 from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.validation import JsonPath, Problem, format_name
+from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
-from warrener.workflow.spec.data import CONDITION_TEMPLATE_FIELDS
-from warrener.workflow.spec.kinds import KIND_SPECS, LITERAL_FIELDS
+from warrener.workflow.spec.data_fields import CONDITION_TEMPLATE_FIELDS
+from warrener.workflow.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_expression, compile_template, find_template, iter_strings
 from warrener.workflow.templates.filters import TemplateError
@@ -65,7 +65,7 @@ _WORKFLOW_FIELDS: FieldTree = {
 }
 
 
-def find_unrendered_templates(definition: Mapping[str, Any]) -> Iterator[Problem]:
+def find_unrendered_templates(definition: Mapping[str, Any]) -> Iterator[ValidationProblem]:
     """Yield a problem for each template in a field that is never rendered, where it would remain plain text.
 
     The definition must otherwise be valid.
@@ -100,20 +100,26 @@ def _list_task_variables(task: Mapping[str, Any]) -> list[str]:
     return names
 
 
-def _search(value: Json, field_tree: FieldTree | str, path: JsonPath, names: Collection[str]) -> Iterator[Problem]:
+def _search(
+    value: Json, field_tree: FieldTree | str, path: JsonPath, names: Collection[str]
+) -> Iterator[ValidationProblem]:
     if field_tree == _EXEMPT:
         return
     if isinstance(value, str):
         if field_tree != _RENDERED and (found := find_template(value, names)):
             advice = "pass the value in argv, env or args instead, or write it literally"
-            yield Problem(path, f"templates are not rendered here, so {format_name(found)} would stay text; {advice}")
+            yield ValidationProblem(
+                path, f"templates are not rendered here, so {format_name(found)} would stay text; {advice}"
+            )
     elif isinstance(value, (list, tuple)):
         for n, item in enumerate(value):
             yield from _search(item, field_tree, (*path, n), names)
     elif isinstance(value, dict):
         for key, item in value.items():
             if found := find_template(key, names):
-                yield Problem(path, f"templates are not rendered in names, so {format_name(found)} would stay text")
+                yield ValidationProblem(
+                    path, f"templates are not rendered in names, so {format_name(found)} would stay text"
+                )
             # In these mappings, "description" is a user-defined name.
             if key != "description" or path[-1:] in (("params",), ("files",)):
                 yield from _search(
@@ -126,7 +132,7 @@ _EXPRESSION_FIELDS = frozenset({"when", "until", "match", "filter", "over", "for
 """The fields in which an expression is written without braces."""
 
 
-def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Problem]:
+def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[ValidationProblem]:
     """Yield a problem for each `date` format without a `%` directive. Sub-workflows are checked separately."""
     # Searching the whole text first costs a third as much as visiting every string.
     if not _CONSTANT_DATE_PATTERN.search(dump_json_unicode(dict(definition))):
@@ -142,4 +148,6 @@ def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Probl
                     date_format for date_format in compile_text(text).iter_date_formats() if "%" not in date_format
                 ]
                 for date_format in formats[:1]:
-                    yield Problem(path, f"date({date_format!r}) would always return this literal text; {advice}")
+                    yield ValidationProblem(
+                        path, f"date({date_format!r}) would always return this literal text; {advice}"
+                    )

@@ -17,18 +17,25 @@ from pydantic import (
     model_validator,
 )
 
-from warrener.core.credentials import SecretReference
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shorthands import OneOrMany, ensure_list
-from warrener.core.validation import JsonPath, Problem, describe_value, find_non_json, format_location, format_problems
+from warrener.core.redaction import SecretReference
+from warrener.core.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    describe_value,
+    find_non_json,
+    format_location,
+    format_problems,
+)
+from warrener.core.yaml_shorthands import OneOrMany, ensure_list
 from warrener.messages.base import NameText, ProjectText
-from warrener.scheduling.partitions import RequiredQuality, validate_partition_path
+from warrener.scheduling.dataset_paths import RequiredQuality, validate_partition_path
 from warrener.scheduling.retries import PositiveDuration
-from warrener.scheduling.timetables.windows import parse_window
+from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflow.spec.base import SpecModel
-from warrener.workflow.spec.data import (
+from warrener.workflow.spec.data_fields import (
     SELF_WORKFLOW,
     ProducedDatasetSpec,
     RetainedDuration,
@@ -63,7 +70,7 @@ class RateLimitSpec(SpecModel):
     """The length of the period."""
 
 
-class BatchSpec(SpecModel):
+class EventBatchingSpec(SpecModel):
     """Groups events into batches."""
 
     max: int = Field(default=100, ge=1, le=1_000, strict=True)
@@ -85,12 +92,12 @@ class DebounceSpec(SpecModel):
     """An expression. Events with different values are debounced separately."""
 
 
-class _ConsumerSpec(SpecModel):
+class _EventConsumerSpec(SpecModel):
     filter: ShortText | None = None
     """An expression. Events for which it is false are ignored."""
     key: ShortText | None = None
     """An expression that identifies an event, so that duplicates are ignored."""
-    batch: BatchSpec | None = None
+    batch: EventBatchingSpec | None = None
     """Groups events into batches."""
     debounce: DebounceSpec | None = None
     """Passes on only the last of a series of events."""
@@ -106,7 +113,7 @@ class _ConsumerSpec(SpecModel):
         return self
 
 
-class TriggerSpec(_ConsumerSpec):
+class DatasetTriggerSpec(_EventConsumerSpec):
     """The data set announcements that start a deployed workflow."""
 
     datasets: Annotated[tuple[_DatasetPattern, ...], Field(min_length=1, max_length=20), OneOrMany()]
@@ -163,7 +170,7 @@ class EventActionSpec(SpecModel):
         return self
 
 
-class EventSourceSpec(_ConsumerSpec):
+class EventSourceSpec(_EventConsumerSpec):
     """A source of incoming events, and the action that they cause.
 
     `rate` is the number of events per second that one gateway accepts.
@@ -178,20 +185,24 @@ class EventSourceSpec(_ConsumerSpec):
     backlog: int = Field(default=10_000, ge=1, le=1_000_000, strict=True)
 
 
-class DatasetSpec(SpecModel):
+class DatasetFreshnessSpec(SpecModel):
     """The freshness requirement of a data set."""
 
     max_age: PositiveDuration
     """Administrators are alerted if the data set has had no usable version for longer than this."""
 
 
-class _SourcesFileSpec(SpecModel):
+class _EventSourcesFileSpec(SpecModel):
     sources: dict[NameText, Any] = Field(min_length=1, max_length=MAX_SOURCES)
 
 
-def parse_trigger(definition: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
+def parse_trigger(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:
     """Return a workflow's trigger with its defaults, or an empty dictionary if it has no trigger."""
-    rule = {} if definition.get("on") is None else validate_to_dict(TriggerSpec, definition["on"], ("on",), problems)
+    rule = (
+        {}
+        if definition.get("on") is None
+        else validate_to_dict(DatasetTriggerSpec, definition["on"], ("on",), problems)
+    )
     problems.extend(_validate_rule_templates(rule, ("on",), ("announcement", "partition"), "announcements"))
     return rule
 
@@ -199,7 +210,7 @@ def parse_trigger(definition: Mapping[str, Json], problems: list[Problem]) -> di
 def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_location) -> dict[str, dict[str, Json]]:
     """Return the event sources in a file with their defaults. Raise `InvalidWorkflowError` with all problems."""
     problems = [*find_non_json(file)]
-    raw_sources = {} if problems else validate_to_dict(_SourcesFileSpec, file, (), problems).get("sources", {})
+    raw_sources = {} if problems else validate_to_dict(_EventSourcesFileSpec, file, (), problems).get("sources", {})
     rules = {
         name: validate_to_dict(EventSourceSpec, raw, ("sources", name), problems) for name, raw in raw_sources.items()
     }
@@ -217,9 +228,9 @@ def get_quorum(rule: Mapping[str, Json]) -> int:
 
 def _validate_rule_templates(
     rule: Mapping[str, Json], path: JsonPath, names: tuple[str, ...], list_name: str
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     if len(dump_json(rule)) > _MAX_RULE_LENGTH:
-        yield Problem(
+        yield ValidationProblem(
             path, f"the rule is evaluated for every event, so it can have at most {_MAX_RULE_LENGTH:,} characters"
         )
         return
@@ -234,16 +245,16 @@ def _validate_rule_templates(
 
 def _validate_rule_template(
     path: JsonPath, text: str, compile_text: Callable[[str], Template], names: Collection[str]
-) -> Iterator[Problem]:
+) -> Iterator[ValidationProblem]:
     allowed = TemplateReferences(names=frozenset(names))
     try:
         if compile_text(text).references | allowed != allowed:
-            yield Problem(path, f"only these names are available here: {', '.join(names)}")
+            yield ValidationProblem(path, f"only these names are available here: {', '.join(names)}")
     except TemplateError as problem:
-        yield Problem(path, str(problem))
+        yield ValidationProblem(path, str(problem))
 
 
-class DataReference(NamedTuple):
+class AwaitsOrProducesEntry(NamedTuple):
     """An entry of `awaits` or `produces`, as written in the definition."""
 
     path: JsonPath
@@ -258,28 +269,32 @@ class DataReference(NamedTuple):
         return self.fields.get("workflow") in (SELF_WORKFLOW, definition["workflow"])
 
 
-def find_data_references(definition: Mapping[str, Json], field: str, path: JsonPath = ()) -> Iterator[DataReference]:
+def find_data_references(
+    definition: Mapping[str, Json], field: str, path: JsonPath = ()
+) -> Iterator[AwaitsOrProducesEntry]:
     """Yield all `awaits` or all `produces` entries of a validated definition, including its sub-workflows."""
     tasks = (((*path, "tasks", name), task) for name, task in definition["tasks"].items() if field in task)
     for holder_path, holder in ((path, definition), *tasks):
         for n, entry in enumerate(ensure_list(holder.get(field) or [])):
-            yield DataReference((*holder_path, field, n), {"dataset": entry} if isinstance(entry, str) else entry)
+            yield AwaitsOrProducesEntry(
+                (*holder_path, field, n), {"dataset": entry} if isinstance(entry, str) else entry
+            )
     for name, inner in (definition.get("workflows") or {}).items():
         yield from find_data_references(inner, field, ("workflows", name))
 
 
-def find_self_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> Iterator[Problem]:
+def find_self_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> Iterator[ValidationProblem]:
     """Yield a problem wherever a validated workflow triggers itself or waits for its own future runs."""
     consumed = {pattern.partition("/")[0] for pattern in trigger.get("datasets", ())}
     for reference in find_data_references(definition, "produces") if consumed else ():
         if reference.dataset in consumed:
             loop = f"{reference.dataset} → {definition['workflow']} → {reference.dataset}"
-            yield Problem(
+            yield ValidationProblem(
                 reference.path, f"each run would trigger the next in an endless loop: {loop}; produce another data set"
             )
     for reference in find_data_references(definition, "awaits"):
         if reference.is_self_reference(definition) and parse_window(reference.fields["runs"]).last > 0:
-            yield Problem(
+            yield ValidationProblem(
                 reference.path,
                 "the condition can never be met: each run would wait for a later run of the same workflow",
             )

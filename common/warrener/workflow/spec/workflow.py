@@ -13,18 +13,24 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator, Field
 
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
-from warrener.core.shorthands import ParsedAs
-from warrener.core.validation import Problem, format_name
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import ValidationProblem, format_name
+from warrener.core.yaml_shorthands import SchemaInputType
 from warrener.messages.base import DigestText, NameText
-from warrener.workflow.spec.base import NameRule, SpecModel, reject_unsupported_fields, validate_model, validate_name
-from warrener.workflow.spec.data import AwaitsField, TopicName, parse_awaits
+from warrener.workflow.spec.base import (
+    NameSyntaxRule,
+    SpecModel,
+    reject_unsupported_fields,
+    validate_model,
+    validate_name,
+)
+from warrener.workflow.spec.data_fields import AwaitsField, TopicName, parse_awaits
 from warrener.workflow.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
 from warrener.workflow.spec.schedule import Calendars, ScheduleSpec
 from warrener.workflow.spec.task import (
     INHERITED_FIELD,
     ClassName,
-    InheritedSpec,
+    InheritedSettingsSpec,
     SiteName,
     TaskDefaultsSpec,
     TaskFieldsSpec,
@@ -32,7 +38,7 @@ from warrener.workflow.spec.task import (
     validate_submit_time_template,
 )
 from warrener.workflow.spec.task_parser import TASK_NAME_RULE, TaskParser, assign_sites, parse_defaults
-from warrener.workflow.spec.triggers import DatasetSpec, TriggerSpec
+from warrener.workflow.spec.triggers import DatasetFreshnessSpec, DatasetTriggerSpec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -52,7 +58,7 @@ Each combination needs its own queue of ready tasks, and schedulers visit every 
 """
 
 
-_WORKFLOW_NAME_RULE = NameRule(
+_WORKFLOW_NAME_RULE = NameSyntaxRule(
     re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?"),
     "a workflow name must have 1 to 64 characters of a-z, 0-9 and -, and must not begin or end with -",
 )
@@ -68,14 +74,14 @@ def get_size_error(text: str) -> str | None:
     )
 
 
-class GroupSpec(SpecModel):
+class TaskGroupLimitSpec(SpecModel):
     """A task group."""
 
     max: int = Field(ge=1, le=1_000_000, strict=True)
     """The maximum number of its tasks that are active at the same time in one run."""
 
 
-class ConcurrencySpec(SpecModel):
+class RunConcurrencySpec(SpecModel):
     """Limits how many runs with the same key are active in a project."""
 
     key: Annotated[str, AfterValidator(validate_submit_time_template)] = Field(min_length=1, max_length=1_000)
@@ -113,13 +119,13 @@ _TaskDeclarations = Annotated[
 class WorkflowFieldsSpec(SpecModel):
     """A set of tasks and the dependencies between them."""
 
-    workflow: Annotated[str, ParsedAs(NameText)]
+    workflow: Annotated[str, SchemaInputType(NameText)]
     """The workflow's name."""
     version: str = Field(default="", max_length=64)
     """A label for this version, in quotes."""
     description: str = ""
     """A description of the workflow."""
-    params: Annotated[dict[str, Any], ParsedAs(ParamDeclarations)] = Field(default={})
+    params: Annotated[dict[str, Any], SchemaInputType(ParamDeclarations)] = Field(default={})
     """The parameters by name. Each is a default value, or a mapping such as `{type: integer, min: 1}`."""
     values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
     """Named sets of parameter defaults, such as `prod`."""
@@ -133,21 +139,21 @@ class WorkflowFieldsSpec(SpecModel):
     """The site that holds the run directory. Defaults to the site of the first task."""
     task_class: ClassName = Field(default="", alias="class")
     """The default class of the workflow's tasks."""
-    concurrency: ConcurrencySpec | None = None
+    concurrency: RunConcurrencySpec | None = None
     """Limits the number of active runs with the same key."""
-    schedule: Annotated[Any, ParsedAs(ScheduleSpec | str | None)] = None
+    schedule: Annotated[Any, SchemaInputType(ScheduleSpec | str | None)] = None
     """When the workflow runs after it has been deployed. A string is short for `cron`."""
-    on: Annotated[Any, ParsedAs(TriggerSpec | None)] = None
+    on: Annotated[Any, SchemaInputType(DatasetTriggerSpec | None)] = None
     """The data set announcements that start the workflow after it has been deployed."""
     awaits: AwaitsField = None
     """Wait conditions that are added to every task without `needs`."""
-    datasets: dict[TopicName, DatasetSpec] = Field(default={}, max_length=100)
+    datasets: dict[TopicName, DatasetFreshnessSpec] = Field(default={}, max_length=100)
     """Freshness requirements for data sets, by name."""
-    calendars: Annotated[dict[str, Any], ParsedAs(Calendars)] = Field(default={})
+    calendars: Annotated[dict[str, Any], SchemaInputType(Calendars)] = Field(default={})
     """Named sets of days, for use in the schedule's `except`."""
-    defaults: Annotated[dict[str, Any], ParsedAs(TaskDefaultsSpec)] = Field(default={})
+    defaults: Annotated[dict[str, Any], SchemaInputType(TaskDefaultsSpec)] = Field(default={})
     """Default values for all tasks."""
-    tasks: Annotated[dict[str, Any], ParsedAs(_TaskDeclarations)]
+    tasks: Annotated[dict[str, Any], SchemaInputType(_TaskDeclarations)]
     """The tasks by name."""
     finally_tasks: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
     """Tasks that start after all other tasks have finished, regardless of their outcome."""
@@ -157,7 +163,7 @@ class WorkflowFieldsSpec(SpecModel):
     """Sub-workflows by name, each a definition or a file name. A task runs one with `workflow: NAME`."""
     max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
     """The maximum number of concurrent tasks in a run."""
-    groups: dict[str, GroupSpec] = Field(default={}, max_length=1_000)
+    groups: dict[str, TaskGroupLimitSpec] = Field(default={}, max_length=1_000)
     """Task groups, each with a concurrency limit that applies per run."""
 
 
@@ -173,28 +179,30 @@ class WorkflowSpec:
     """The names of the `finally` tasks, which start after all other tasks have finished."""
     on_failure: str | None = None
     groups: Mapping[str, int] = field(default_factory=dict)
-    concurrency: ConcurrencySpec | None = None
+    concurrency: RunConcurrencySpec | None = None
 
 
-def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem]) -> WorkflowSpec | None:
+def parse_workflow_spec(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowSpec | None:
     """Parse a definition given as JSON. Return None if its problems prevent parsing the tasks."""
     raw_fields = reject_unsupported_fields(definition, "workflow", (), problems)
     inherited = (
-        validate_model(InheritedSpec, raw_fields.pop(INHERITED_FIELD, {}), (INHERITED_FIELD,), problems)
-        or InheritedSpec()
+        validate_model(InheritedSettingsSpec, raw_fields.pop(INHERITED_FIELD, {}), (INHERITED_FIELD,), problems)
+        or InheritedSettingsSpec()
     )
     header = _parse_header(raw_fields, problems)
     if header is None:
         return None
     if not header.tasks:
-        problems.append(Problem(("tasks",), "a workflow needs at least one task"))
+        problems.append(ValidationProblem(("tasks",), "a workflow needs at least one task"))
     if len(header.tasks) > MAX_TASKS:
-        problems.append(Problem(("tasks",), f"{len(header.tasks)} tasks; a workflow can have at most {MAX_TASKS}"))
+        problems.append(
+            ValidationProblem(("tasks",), f"{len(header.tasks)} tasks; a workflow can have at most {MAX_TASKS}")
+        )
         return None
     params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
     for n, name in enumerate(header.finally_tasks):
         if name not in header.tasks:
-            problems.append(Problem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
+            problems.append(ValidationProblem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
     groups = {name: group.max for name, group in header.groups.items()}
     if header.max_parallel is not None:
         groups[""] = header.max_parallel
@@ -206,13 +214,13 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
         message = (
             f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
         )
-        problems.append(Problem(("tasks",), f"{message}; add them all from one task"))
+        problems.append(ValidationProblem(("tasks",), f"{message}; add them all from one task"))
     if len({(task.scheduling_key, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
         message = (
             f"the tasks use more than {MAX_READY_QUEUES:,} different combinations of limits, requires, "
             "site and app; use fewer"
         )
-        problems.append(Problem(("tasks",), message))
+        problems.append(ValidationProblem(("tasks",), message))
     on_failure = None if header.on_failure == "continue" else header.on_failure
     groups = groups | parser.map_groups
     return WorkflowSpec(
@@ -221,7 +229,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
 
 
 def _apply_workflow_settings(
-    header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[Problem]
+    header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[ValidationProblem]
 ) -> tuple[TaskSpec, ...]:
     """Apply the workflow's wait conditions, code package and time zone to its tasks."""
     if awaits := parse_awaits(header.awaits, (), problems):
@@ -255,9 +263,9 @@ def _apply_timezone(task: TaskSpec, zone: str) -> TaskSpec:
     return replace(task, policy=task.policy.model_copy(update={"deadline_at": f"{wall_time} {format_name(zone)}"}))
 
 
-def _parse_header(fields: Mapping[str, Json], problems: list[Problem]) -> WorkflowFieldsSpec | None:
+def _parse_header(fields: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowFieldsSpec | None:
     """Parse the top-level fields. Invalid fields are reported and dropped, so that the tasks can still be checked."""
-    found: list[Problem] = []
+    found: list[ValidationProblem] = []
     header = validate_model(WorkflowFieldsSpec, fields, (), found)
     problems.extend(found)
     if header is None:

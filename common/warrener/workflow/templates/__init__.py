@@ -1,10 +1,10 @@
 """The template language for task specs, as in `{{ params.year }}`.
 
-compiler.py      compiles strings with templates, and finds the names that they refer to
-evaluator.py     evaluates the expression between the braces, on JSON values only
-filters.py       filters (`{{ value | filter }}`), and the limits on evaluation cost and output size
-time_filters.py  the filters for dates and times
-requirements.py  the expression language for `requires`, `prefer` and scheduling rules
+compiler.py                 compiles strings with templates, and finds the names that they refer to
+evaluator.py                evaluates the expression between the braces, on JSON values only
+filters.py                  filters (`{{ value | filter }}`), and the limits on evaluation cost and output size
+time_filters.py             the filters for dates and times
+requirement_expressions.py  the expression language for `requires`, `prefer` and scheduling rules
 """
 
 TEMPLATE_OPEN = "{{"

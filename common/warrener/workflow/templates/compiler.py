@@ -25,10 +25,10 @@ from jinja2 import Environment, TemplateSyntaxError, nodes
 from warrener.core.caches import cache_by_text
 from warrener.core.json_utils import Json
 from warrener.core.run_states import InterimRunResult
-from warrener.core.validation import (
+from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
-    Problem,
+    ValidationProblem,
     describe_value,
     format_name,
     format_path,
@@ -38,8 +38,8 @@ from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.evaluator import NODE_EVALUATORS, TESTS, evaluate, validate_constant
 from warrener.workflow.templates.filters import (
     FILTERS,
-    RenderBudget,
     TemplateError,
+    TemplateOutputBudget,
     charge_value_size,
     check_cpu_limit,
     to_text,
@@ -165,7 +165,7 @@ class Template:
             if node.name == "date":
                 yield from (format_node.value for format_node in node.args[:1] if isinstance(format_node, nodes.Const))
 
-    def render(self, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+    def render(self, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
         """Render the template. Raise `TemplateError` if it cannot be evaluated or exceeds the budget."""
         check_cpu_limit()
         if len(self.pieces) == 1:
@@ -197,7 +197,7 @@ def compile_expression(text: str) -> Template:
     return template
 
 
-def evaluate_condition(text: str, context: Mapping[str, Json], budget: RenderBudget) -> bool:
+def evaluate_condition(text: str, context: Mapping[str, Json], budget: TemplateOutputBudget) -> bool:
     """Evaluate a boolean expression. Raise `TemplateError` if it fails or its value is not a boolean."""
     value = compile_expression(text).render(context, budget)
     if not isinstance(value, bool):
@@ -372,9 +372,9 @@ def iter_strings(value: Json, path: JsonPath) -> Iterator[tuple[JsonPath, str]]:
 def render_value(
     value: Json,
     context: Mapping[str, Json],
-    budget: RenderBudget,
+    budget: TemplateOutputBudget,
     path: JsonPath,
-    problems: list[Problem],
+    problems: list[ValidationProblem],
     *,
     keep_deferred: bool = False,
 ) -> Json:
@@ -404,9 +404,9 @@ def render_value(
 def _render_text(
     text: str,
     context: Mapping[str, Json],
-    budget: RenderBudget,
+    budget: TemplateOutputBudget,
     path: JsonPath,
-    problems: list[Problem],
+    problems: list[ValidationProblem],
     *,
     keep_deferred: bool,
 ) -> Json:
@@ -418,7 +418,7 @@ def _render_text(
             return text
         return template.render(context, budget)
     except TemplateError as problem:
-        problems.append(Problem(path, str(problem)))
+        problems.append(ValidationProblem(path, str(problem)))
         return text
 
 

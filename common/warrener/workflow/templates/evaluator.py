@@ -15,13 +15,13 @@ from typing import Any
 from jinja2 import nodes
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
+from warrener.core.validation_messages import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
 from warrener.workflow.templates.filters import (
     FILTERS,
     NODE_COST,
-    EvaluationBudget,
-    RenderBudget,
+    TemplateCostBudget,
     TemplateError,
+    TemplateOutputBudget,
     check_cpu_limit,
     to_text,
 )
@@ -31,7 +31,7 @@ _SUGGESTION_COST, _MAX_SUGGESTION_COST = 30_000, 50_000_000
 """The cost of comparing one candidate with a missing name, and the total cost above which no name is suggested."""
 
 
-class _UndefinedError(TemplateError):
+class _UndefinedValueError(TemplateError):
     """A key or index is missing. `default` and `is defined` catch this error, so its message is built lazily."""
 
     def __init__(self, build_message: Callable[[], str]) -> None:
@@ -42,7 +42,7 @@ class _UndefinedError(TemplateError):
         return self._build_message()
 
 
-def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
     """Return the value of a syntax tree node of a compiled template. The only exception raised is `TemplateError`."""
     budget.eval_budget.cost += NODE_COST
     try:
@@ -55,7 +55,7 @@ def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: RenderBudget
         raise TemplateError(f"cannot be computed: {error}") from error
 
 
-def _evaluate_name(node: Any, context: Mapping[str, Json], _: RenderBudget) -> Json:
+def _evaluate_name(node: Any, context: Mapping[str, Json], _: TemplateOutputBudget) -> Json:
     if node.name not in context:
         raise TemplateError(format_unknown_name(node.name, context))
     return context[node.name]
@@ -68,24 +68,26 @@ def format_unknown_name(name: str, known: Iterable[str]) -> str:
     return f"unknown name '{format_name(name)}'{suggest_name(name, names)}; templates can use {listed}"
 
 
-def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
     container = evaluate(node.node, context, budget)
     key = node.attr if isinstance(node, nodes.Getattr) else evaluate(node.arg, context, budget)
     if isinstance(container, Mapping) and isinstance(key, str):
         if key in container:
             return container[key]
-        raise _UndefinedError(lambda: _format_missing_key(node.node, container, key, budget.eval_budget))
+        raise _UndefinedValueError(lambda: _format_missing_key(node.node, container, key, budget.eval_budget))
     if isinstance(container, (list, tuple)) and isinstance(key, int) and not isinstance(key, bool):
         if -len(container) <= key < len(container):
             return container[key]
-        raise _UndefinedError(lambda: f"{_format_node(node.node)} has no item {key}: its length is {len(container)}")
-    raise _UndefinedError(
+        raise _UndefinedValueError(
+            lambda: f"{_format_node(node.node)} has no item {key}: its length is {len(container)}"
+        )
+    raise _UndefinedValueError(
         lambda: f"{_format_node(node.node)} is {_describe_type(container)}, so it has no '{format_name(key)}'"
     )
 
 
 def _format_missing_key(
-    node: nodes.Node, container: Mapping[str, Json], key: str, eval_budget: EvaluationBudget
+    node: nodes.Node, container: Mapping[str, Json], key: str, eval_budget: TemplateCostBudget
 ) -> str:
     if isinstance(node, nodes.Name) and node.name == "tasks":
         return f"there is no output of task '{format_name(key)}'"
@@ -126,11 +128,11 @@ def _describe_type(value: Json) -> str:
     )
 
 
-def _evaluate_filter(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+def _evaluate_filter(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
     arguments = [evaluate(argument, context, budget) for argument in node.args]
     try:
         value = evaluate(node.node, context, budget)
-    except _UndefinedError:
+    except _UndefinedValueError:
         if node.name == "default":
             return arguments[0]
         raise
@@ -141,10 +143,10 @@ def _evaluate_filter(node: Any, context: Mapping[str, Json], budget: RenderBudge
     return FILTERS[node.name].compute(budget, value, *arguments)
 
 
-def _evaluate_test(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> bool:
+def _evaluate_test(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> bool:
     try:
         value = evaluate(node.node, context, budget)
-    except _UndefinedError:
+    except _UndefinedValueError:
         if node.name in ("defined", "undefined"):
             return bool(node.name == "undefined")
         raise
@@ -171,7 +173,7 @@ _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
 }
 
 
-def _evaluate_comparison(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> bool:
+def _evaluate_comparison(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> bool:
     left = evaluate(node.expr, context, budget)
     for operand in node.ops:
         right = evaluate(operand.expr, context, budget)
@@ -193,11 +195,11 @@ def _format_incomparable(op: str, left: Json, right: Json) -> str:
     return f"{_describe_type(left)} and {_describe_type(right)} cannot be compared with < or >"
 
 
-def _evaluate_concat(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> str:
+def _evaluate_concat(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> str:
     return "".join(budget.consume_text(to_text(evaluate(part, context, budget), budget)) for part in node.nodes)
 
 
-def _evaluate_add(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+def _evaluate_add(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
     left, right = evaluate(node.left, context, budget), evaluate(node.right, context, budget)
     if isinstance(left, str) and isinstance(right, str):
         return budget.consume_text(left + right)
@@ -207,8 +209,10 @@ def _evaluate_add(node: Any, context: Mapping[str, Json], budget: RenderBudget) 
     return _validate_number(_require_number(left) + _require_number(right))
 
 
-def _build_arithmetic(compute: Callable[[Any, Any], Any]) -> Callable[[Any, Mapping[str, Json], RenderBudget], Json]:
-    def evaluator(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
+def _build_arithmetic(
+    compute: Callable[[Any, Any], Any],
+) -> Callable[[Any, Mapping[str, Json], TemplateOutputBudget], Json]:
+    def evaluator(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
         left, right = evaluate(node.left, context, budget), evaluate(node.right, context, budget)
         return _validate_number(compute(_require_number(left), _require_number(right)))
 
@@ -234,7 +238,7 @@ def _validate_number(value: Any) -> int | float:
     return value  # type: ignore[no-any-return]
 
 
-NODE_EVALUATORS: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], RenderBudget], Json]] = {
+NODE_EVALUATORS: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], TemplateOutputBudget], Json]] = {
     nodes.Const: lambda node, _context, _budget: validate_constant(node.value),
     nodes.TemplateData: lambda node, _context, _budget: node.data,
     nodes.Name: _evaluate_name,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from warrener.core.cpu_limit import get_cpu_limit_error
 from warrener.core.timezones import get_timezone
-from warrener.core.validation import describe_value
+from warrener.core.validation_messages import describe_value
 from warrener.workflow.templates import time_filters
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ MAX_RENDERED_CHARS = 1024 * 1024
 MAX_EVALUATION_COST = 32 * 1024 * 1024
 """The maximum number of characters and items that a run's templates may scan in comparisons, `in` and filters."""
 ITEM_COST = 50
-"""The cost of processing one list item, in `EvaluationBudget` units."""
+"""The cost of processing one list item, in `TemplateCostBudget` units."""
 NODE_COST = 300
 """The cost of evaluating one node or measuring one value. It is added to `cost`, but does not use up the limit."""
 MAX_VALUE_DEPTH = 64
@@ -34,7 +34,7 @@ _MAX_ROUND_DIGITS = 15
 _DATE_FORMAT_PATTERN = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
 _MAX_DATE_FORMAT_LENGTH = 500
 _TIME_COST = 2_000
-"""The cost of computing one timestamp, in `EvaluationBudget` units."""
+"""The cost of computing one timestamp, in `TemplateCostBudget` units."""
 
 
 class TemplateError(ValueError):
@@ -47,7 +47,7 @@ def check_cpu_limit() -> None:
         raise TemplateError(error)
 
 
-class EvaluationBudget:
+class TemplateCostBudget:
     """Limits how much data templates may scan. All task specs of a run share one budget.
 
     The unit of cost is the time that it takes to scan one character. `cost` accumulates the total cost of planning the
@@ -96,10 +96,10 @@ class EvaluationBudget:
                 pending.extend(item.values())
 
 
-class RenderBudget:
+class TemplateOutputBudget:
     """Limits how many characters the templates of one task spec may produce. `eval_budget` limits what they scan."""
 
-    def __init__(self, eval_budget: EvaluationBudget, characters: int = MAX_RENDERED_CHARS) -> None:
+    def __init__(self, eval_budget: TemplateCostBudget, characters: int = MAX_RENDERED_CHARS) -> None:
         """Create a budget. `eval_budget` is required, so that no template escapes the budget of the whole input."""
         self._remaining_chars = characters
         self.eval_budget = eval_budget
@@ -117,7 +117,7 @@ class RenderBudget:
         return text
 
 
-def charge_value_size(value: Json, budget: RenderBudget) -> None:
+def charge_value_size(value: Json, budget: TemplateOutputBudget) -> None:
     """Deduct the size of a value from the output budget. Raise `TemplateError` if it is not JSON or is too deep."""
     pending, visited = [(value, 0)], 0
     while pending:
@@ -143,7 +143,7 @@ def charge_value_size(value: Json, budget: RenderBudget) -> None:
             raise TemplateError(f"a {type(item).__name__} is not a JSON value")
 
 
-def to_text(value: Json, budget: RenderBudget) -> str:
+def to_text(value: Json, budget: TemplateOutputBudget) -> str:
     """Convert a value for use inside a string. Strings are unchanged, null is an error, and the rest become JSON."""
     if isinstance(value, str):
         return value
@@ -152,12 +152,12 @@ def to_text(value: Json, budget: RenderBudget) -> str:
     return _filter_tojson(budget, value)
 
 
-def _filter_tojson(budget: RenderBudget, value: Json) -> str:
+def _filter_tojson(budget: TemplateOutputBudget, value: Json) -> str:
     charge_value_size(value, budget)
     return budget.consume_text(json.dumps(value, ensure_ascii=False))
 
 
-def _filter_join(budget: RenderBudget, value: Json, separator: Json = "") -> str:
+def _filter_join(budget: TemplateOutputBudget, value: Json, separator: Json = "") -> str:
     separator_text = to_text(separator, budget)
     items = [to_text(item, budget) for item in _require_list(value, "join")]
     budget.eval_budget.cost += ITEM_COST * len(items)
@@ -165,7 +165,7 @@ def _filter_join(budget: RenderBudget, value: Json, separator: Json = "") -> str
     return separator_text.join(items)
 
 
-def _filter_replace(budget: RenderBudget, value: Json, old: Json, new: Json) -> str:
+def _filter_replace(budget: TemplateOutputBudget, value: Json, old: Json, new: Json) -> str:
     text, old_text, new_text = (
         _require_string(value, "replace"),
         _require_string(old, "replace"),
@@ -175,7 +175,7 @@ def _filter_replace(budget: RenderBudget, value: Json, old: Json, new: Json) -> 
     return text.replace(old_text, new_text)
 
 
-def _format_date(budget: RenderBudget, value: Json, format_spec: Json = "%Y-%m-%d", zone: Json = None) -> str:
+def _format_date(budget: TemplateOutputBudget, value: Json, format_spec: Json = "%Y-%m-%d", zone: Json = None) -> str:
     pattern = validate_date_format(format_spec)
     if value is None:
         hint = "run.logical_time is null unless a schedule, or `warrener workflows trigger`, has started the run"
@@ -195,7 +195,7 @@ def _format_date(budget: RenderBudget, value: Json, format_spec: Json = "%Y-%m-%
     return budget.consume_text(timestamp.strftime(pattern))
 
 
-def _filter_date(budget: RenderBudget, value: Json, *format_spec: Json) -> Json:
+def _filter_date(budget: TemplateOutputBudget, value: Json, *format_spec: Json) -> Json:
     if not isinstance(value, (list, tuple)):
         return _format_date(budget, value, *format_spec)
     budget.eval_budget.consume(_TIME_COST * len(value))
@@ -203,7 +203,7 @@ def _filter_date(budget: RenderBudget, value: Json, *format_spec: Json) -> Json:
 
 
 def _wrap_time_filter(compute: Callable[..., Json]) -> Callable[..., Json]:
-    def wrapper(budget: RenderBudget, *arguments: Json) -> Json:
+    def wrapper(budget: TemplateOutputBudget, *arguments: Json) -> Json:
         try:
             found = compute(*arguments)
         except ValueError as problem:
@@ -283,7 +283,7 @@ def _filter_basename(value: Json) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Filter:
+class TemplateFilter:
     """A template filter: its usage text, the allowed numbers of arguments, and its implementation."""
 
     usage: str
@@ -291,26 +291,28 @@ class Filter:
     compute: Callable[..., Json]
 
 
-FILTERS: dict[str, Filter] = {
-    "default": Filter("default(value)", range(1, 2), lambda _, v, d: d if v is None else v),
-    "tojson": Filter("tojson", range(1), _filter_tojson),
-    "string": Filter("string", range(1), lambda b, v: to_text(v, b)),
-    "int": Filter("int", range(1), lambda _, v: _convert_number(int, "a whole number", v)),
-    "float": Filter("float", range(1), lambda _, v: _convert_number(float, "a number", v)),
-    "round": Filter("round or round(digits)", range(2), lambda _, v, *a: _filter_round(v, *a)),
-    "abs": Filter("abs", range(1), lambda _, v: _filter_abs(v)),
-    "length": Filter("length", range(1), lambda _, v: _filter_length(v)),
-    "first": Filter("first", range(1), lambda _, v: _get_list_end(v, "first", 0)),
-    "last": Filter("last", range(1), lambda _, v: _get_list_end(v, "last", -1)),
-    "join": Filter("join or join(', ')", range(2), _filter_join),
-    "lower": Filter("lower", range(1), lambda b, v: b.consume_text(_require_string(v, "lower").lower())),
-    "upper": Filter("upper", range(1), lambda b, v: b.consume_text(_require_string(v, "upper").upper())),
-    "trim": Filter("trim", range(1), lambda b, v: b.consume_text(_require_string(v, "trim").strip())),
-    "replace": Filter("replace(old, new)", range(2, 3), _filter_replace),
-    "basename": Filter("basename", range(1), lambda b, v: b.consume_text(_filter_basename(v))),
-    "date": Filter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _filter_date),
-    "shift": Filter("shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _wrap_time_filter(time_filters.shift)),
-    "step": Filter("step(number, grid)", range(2, 3), _wrap_time_filter(time_filters.step)),
-    "back_to": Filter("back_to(time, grid)", range(2, 3), _wrap_time_filter(time_filters.back_to)),
+FILTERS: dict[str, TemplateFilter] = {
+    "default": TemplateFilter("default(value)", range(1, 2), lambda _, v, d: d if v is None else v),
+    "tojson": TemplateFilter("tojson", range(1), _filter_tojson),
+    "string": TemplateFilter("string", range(1), lambda b, v: to_text(v, b)),
+    "int": TemplateFilter("int", range(1), lambda _, v: _convert_number(int, "a whole number", v)),
+    "float": TemplateFilter("float", range(1), lambda _, v: _convert_number(float, "a number", v)),
+    "round": TemplateFilter("round or round(digits)", range(2), lambda _, v, *a: _filter_round(v, *a)),
+    "abs": TemplateFilter("abs", range(1), lambda _, v: _filter_abs(v)),
+    "length": TemplateFilter("length", range(1), lambda _, v: _filter_length(v)),
+    "first": TemplateFilter("first", range(1), lambda _, v: _get_list_end(v, "first", 0)),
+    "last": TemplateFilter("last", range(1), lambda _, v: _get_list_end(v, "last", -1)),
+    "join": TemplateFilter("join or join(', ')", range(2), _filter_join),
+    "lower": TemplateFilter("lower", range(1), lambda b, v: b.consume_text(_require_string(v, "lower").lower())),
+    "upper": TemplateFilter("upper", range(1), lambda b, v: b.consume_text(_require_string(v, "upper").upper())),
+    "trim": TemplateFilter("trim", range(1), lambda b, v: b.consume_text(_require_string(v, "trim").strip())),
+    "replace": TemplateFilter("replace(old, new)", range(2, 3), _filter_replace),
+    "basename": TemplateFilter("basename", range(1), lambda b, v: b.consume_text(_filter_basename(v))),
+    "date": TemplateFilter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _filter_date),
+    "shift": TemplateFilter(
+        "shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _wrap_time_filter(time_filters.shift)
+    ),
+    "step": TemplateFilter("step(number, grid)", range(2, 3), _wrap_time_filter(time_filters.step)),
+    "back_to": TemplateFilter("back_to(time, grid)", range(2, 3), _wrap_time_filter(time_filters.back_to)),
 }
 """All template filters, by name."""

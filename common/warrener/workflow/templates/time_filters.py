@@ -17,8 +17,8 @@ from zoneinfo import ZoneInfo
 
 from warrener.core.json_utils import Json
 from warrener.core.timezones import DAY, SUPPORTED_YEARS, format_timestamp, get_timezone, parse_datetime
-from warrener.core.validation import describe_value
-from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS
+from warrener.core.validation_messages import describe_value
+from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS
 
 _UNIT_DURATIONS = {
     "minutes": timedelta(minutes=1), "hours": timedelta(hours=1), "days": DAY, "weeks": 7 * DAY,

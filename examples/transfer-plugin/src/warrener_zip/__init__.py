@@ -9,8 +9,8 @@ from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.base import SourceFile, Transfer
-from warrener.transfers.paths import ConfinedPath, open_source
+from warrener.transfers.base import Transfer, TransferSourceFile
+from warrener.transfers.confined_paths import ConfinedPath, open_source
 
 CHUNK_BYTES = 1024 * 1024
 # KeyError means that the member is missing, and RuntimeError that it is encrypted or uses an unknown compression.
@@ -32,7 +32,7 @@ class ZipTransfer(Transfer):
         return ZipTransfer(run_dir)
 
     @asynccontextmanager
-    async def open(self, location: str) -> AsyncIterator[SourceFile]:
+    async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
         assert self._run_dir is not None
         archive_path, member_name = split_url(location)
         # `join` and `open_source` reject `..` and symlinks, so a workflow cannot read outside its run directory.
@@ -55,7 +55,7 @@ class ZipTransfer(Transfer):
                 member, size_bytes = await run_in_thread(open_member)
             except ZIP_ERRORS as error:
                 raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: {error}") from error
-            yield SourceFile(location, read, size_bytes, seekable=False)
+            yield TransferSourceFile(location, read, size_bytes, seekable=False)
 
 
 def split_url(url: str) -> tuple[str, str]:

@@ -6,14 +6,14 @@ import os
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener_plugins.autoscaler.config import PoolConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriver
-from warrener_plugins.autoscaler.drivers.command import CommandDriver
-from warrener_plugins.autoscaler.drivers.compose import ComposeDriver
-from warrener_plugins.autoscaler.drivers.processes import ProcessDriver, build_worker_argv, build_worker_env
+from warrener_plugins.autoscaler.config import WorkerPoolConfig
+from warrener_plugins.autoscaler.drivers.base import WorkerPoolDriver
+from warrener_plugins.autoscaler.drivers.compose import ComposePoolDriver
+from warrener_plugins.autoscaler.drivers.processes import ProcessPoolDriver, build_worker_argv, build_worker_env
+from warrener_plugins.autoscaler.drivers.scaling_script import ScriptPoolDriver
 
 
-def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver:
+def create_driver(name: str, pool: WorkerPoolConfig, settings: Settings) -> WorkerPoolDriver:
     """Create the driver that a pool's configuration selects.
 
     Raises:
@@ -21,9 +21,9 @@ def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver
     """
     drain_timeout_s = pool.drain_timeout.total_seconds()
     if pool.compose is not None:
-        return ComposeDriver(name, pool.compose, drain_timeout_s=drain_timeout_s)
+        return ComposePoolDriver(name, pool.compose, drain_timeout_s=drain_timeout_s)
     if pool.command is not None:
-        return CommandDriver(name, pool.command)
+        return ScriptPoolDriver(name, pool.command)
     assert pool.processes is not None
     slots = pool.slots or settings.slots
     if not pool.processes.argv and slots < len(pool.serves):
@@ -31,10 +31,10 @@ def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver
             f"pools.{name}: a worker of {len(pool.serves)} kinds needs one slot per kind, but has {slots}; "
             f"write slots: {len(pool.serves)} or more"
         )
-    return ProcessDriver(
+    return ProcessPoolDriver(
         name, pool.processes.argv or build_worker_argv(pool.serves), settings.state / "autoscaler" / name,
         host=settings.host, environment=build_worker_env(os.environ, settings, pool), drain_timeout_s=drain_timeout_s,
     )  # fmt: skip
 
 
-__all__ = ["CommandDriver", "ComposeDriver", "ProcessDriver", "create_driver"]
+__all__ = ["ComposePoolDriver", "ProcessPoolDriver", "ScriptPoolDriver", "create_driver"]

@@ -31,7 +31,7 @@ class PoolDriverError(UnavailableError):
 
 
 @dataclass(frozen=True, slots=True)
-class PoolMembers:
+class WorkerPoolMembers:
     """The worker processes or containers (members) of a pool, as reported by its driver.
 
     Attributes:
@@ -52,7 +52,7 @@ class PoolMembers:
         return len(self.active)
 
 
-class PoolDriver(Protocol):
+class WorkerPoolDriver(Protocol):
     """Starts and stops the workers of one pool.
 
     `lock_name` identifies the resource that the driver manages. Two autoscalers must not manage it at the same time.
@@ -61,7 +61,7 @@ class PoolDriver(Protocol):
     @property
     def lock_name(self) -> str: ...
 
-    async def list_members(self) -> PoolMembers: ...
+    async def list_members(self) -> WorkerPoolMembers: ...
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         """Start workers, or tell some to finish their work and exit, until `count` workers accept work.

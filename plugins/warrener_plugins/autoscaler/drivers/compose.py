@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import structlog
 
 from warrener.api.admin import WorkerView
-from warrener_plugins.autoscaler.config import ComposeDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
+from warrener_plugins.autoscaler.config import ComposePoolDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers, run_command
 
 _COMMAND_TIMEOUT_S = 120.0
 _HOST_NAME_CHARS = 12
@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class _Container:
+class _DockerContainer:
     id: str
     running: bool
     started: str
@@ -43,10 +43,10 @@ class _Container:
         return self.id[:_HOST_NAME_CHARS]
 
 
-class ComposeDriver:
+class ComposePoolDriver:
     """Manages the containers of one Compose service. `drain_timeout_s` is how long a container may take to drain."""
 
-    def __init__(self, pool: str, config: ComposeDriverConfig, *, drain_timeout_s: float) -> None:
+    def __init__(self, pool: str, config: ComposePoolDriverConfig, *, drain_timeout_s: float) -> None:
         self._pool, self._config, self._drain_timeout_s = pool, config, drain_timeout_s
         self._draining: dict[str, tuple[str, float]] = {}
         """Maps the ID of each draining container to its start time and the time at which the drain began."""
@@ -55,7 +55,7 @@ class ComposeDriver:
     def lock_name(self) -> str:
         return self._pool
 
-    async def list_members(self) -> PoolMembers:
+    async def list_members(self) -> WorkerPoolMembers:
         containers = await self._list_containers()
         await self._remove(
             [container for container in containers if not container.running and self._is_draining(container)]
@@ -70,9 +70,9 @@ class ComposeDriver:
         def find_member(worker: WorkerView) -> str | None:
             return worker.host if worker.host in working | leaving else None
 
-        return PoolMembers(working, leaving, find_member)
+        return WorkerPoolMembers(working, leaving, find_member)
 
-    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `PoolDriver`
+    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `WorkerPoolDriver`
         members = await self.list_members()
         if count > members.count:
             # Compose counts exited containers too. It would restart them, or remove running containers instead of them.
@@ -90,28 +90,28 @@ class ComposeDriver:
             self._draining[container.id] = container.started, asyncio.get_running_loop().time()
             log.info("draining container", pool=self._pool, container=container.host, number=container.number)
 
-    def _is_draining(self, container: _Container) -> bool:
+    def _is_draining(self, container: _DockerContainer) -> bool:
         """Return whether the container has been sent the drain signal since it last started."""
         return container.id in self._draining and self._draining[container.id][0] == container.started
 
-    async def _remove(self, ended: Sequence[_Container]) -> None:
+    async def _remove(self, ended: Sequence[_DockerContainer]) -> None:
         for container in ended:
             await self._run_docker("rm", container.id)
 
-    async def _stop_overdue(self, leaving: Sequence[_Container]) -> None:
+    async def _stop_overdue(self, leaving: Sequence[_DockerContainer]) -> None:
         now_s = asyncio.get_running_loop().time()
         for container in leaving:
             if now_s - self._draining[container.id][1] > self._drain_timeout_s:
                 log.warning("drain timed out, stopping container", pool=self._pool, container=container.host)
                 await self._run_docker("stop", container.id)
 
-    async def _list_containers(self) -> list[_Container]:
+    async def _list_containers(self) -> list[_DockerContainer]:
         try:
             return await self._inspect_containers()
         except PoolDriverError:  # A container may have been removed between `ps` and `inspect`.
             return await self._inspect_containers()
 
-    async def _inspect_containers(self) -> list[_Container]:
+    async def _inspect_containers(self) -> list[_DockerContainer]:
         ids = (await self._run_compose("ps", "-q", "-a", self._config.service)).split()
         if not ids:
             return []
@@ -128,10 +128,10 @@ class ComposeDriver:
         return await run_command([*self._config.docker, *args], timeout_s=_COMMAND_TIMEOUT_S)
 
 
-def _parse_container(line: str) -> _Container:
+def _parse_container(line: str) -> _DockerContainer:
     try:
         name, running, started, number, one_off = line.split()
-        return _Container(name, running == "true", started, int(number), one_off == "true")
+        return _DockerContainer(name, running == "true", started, int(number), one_off == "true")
     except ValueError as error:
         raise PoolDriverError(
             f"docker inspect printed {line[:80]!r}, which does not describe a Compose container"

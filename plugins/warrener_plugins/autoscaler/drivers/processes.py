@@ -27,7 +27,7 @@ import structlog
 from warrener.api.admin import WorkerView
 from warrener.config.secret_files import FILE_SUFFIX
 from warrener.config.settings import Settings
-from warrener.core.kinds import SERVICE_BY_KIND
+from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
     open_directory,
@@ -36,8 +36,8 @@ from warrener.fs.safe_io import (
     read_regular_file,
 )
 from warrener.worker.host.drain_signal import DRAIN_SIGNAL
-from warrener_plugins.autoscaler.config import PoolConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
+from warrener_plugins.autoscaler.config import WorkerPoolConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers
 
 _KILL_AFTER_S = 60.0
 _STARTUP_FAILURE_WINDOW_S = 30.0
@@ -78,14 +78,14 @@ class _ProcessIdentity:
 
 
 @dataclass(frozen=True, slots=True)
-class _ChildProcess:
+class _SpawnedWorker:
     """A worker that the current autoscaler process started."""
 
     number: int
     started_s: float
 
 
-class ProcessDriver:
+class ProcessPoolDriver:
     """Manages the worker processes of one pool. Each process gets `environment` plus its own worker name."""
 
     def __init__(
@@ -100,7 +100,7 @@ class ProcessDriver:
     ) -> None:
         self._pool, self._argv, self._directory, self._host = pool, list(argv), directory, host
         self._environment, self._drain_timeout_s = environment, drain_timeout_s
-        self._children: dict[int, _ChildProcess] = {}
+        self._children: dict[int, _SpawnedWorker] = {}
         self._signalled: set[int] = set()
         """The IDs of children that have been signalled. Their marker files disappear if a new child reuses the number.
         """
@@ -109,7 +109,7 @@ class ProcessDriver:
     def lock_name(self) -> str:
         return f"{self._pool}.{self._host}"
 
-    async def list_members(self) -> PoolMembers:
+    async def list_members(self) -> WorkerPoolMembers:
         self._reap()
         try:
             numbers = list(self._list_live_numbers())
@@ -119,7 +119,7 @@ class ProcessDriver:
         self._stop_overdue(leaving)
         working = frozenset(self._get_worker_name(number) for number in numbers if number not in leaving)
         gone = frozenset(self._get_worker_name(number) for number in leaving)
-        return PoolMembers(working, gone, lambda worker: _find_member(worker, working | gone))
+        return WorkerPoolMembers(working, gone, lambda worker: _find_member(worker, working | gone))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         members = await self.list_members()
@@ -161,7 +161,7 @@ class ProcessDriver:
                 os.close(log_fd)
         finally:
             os.close(lock)
-        self._children[pid] = _ChildProcess(number, time.monotonic())
+        self._children[pid] = _SpawnedWorker(number, time.monotonic())
         log.info("started a worker", pool=self._pool, worker=self._get_worker_name(number), pid=pid)
 
     def _drain(self, number: int) -> None:
@@ -335,7 +335,7 @@ _DISCOVERED_SETTINGS = ("broker", "store", "gateway")
 """Settings that may have been discovered through gossip if they were not set explicitly."""
 
 
-def build_worker_env(inherited: Mapping[str, str], settings: Settings, pool: PoolConfig) -> dict[str, str]:
+def build_worker_env(inherited: Mapping[str, str], settings: Settings, pool: WorkerPoolConfig) -> dict[str, str]:
     """Return the environment for a pool's workers, except for their individual names.
 
     `settings` are the autoscaler's settings. The workers share its Serf agent, and the addresses that it discovered

@@ -3,15 +3,15 @@
 The worker runs on a login node, which shares the attempt directories with the compute nodes. Attempts are submitted in
 batches (job arrays), and each element of a batch is called a member.
 
-target.py          `BatchTarget`, which combines the modules below
-base.py            the interface of a batch system: building its commands and parsing their output
-slurm.py           the implementation for Slurm
-command_runner.py  runs the batch system's commands, with rate limits
-starter.py         assigns attempts to batches, and avoids nodes on which a task was lost
-submitter.py       groups attempts into batches and submits them
-store.py           the files of submitted batches
-member.py          the script that runs on a compute node
-queue.py           a cache of the batch system's job list
-status_files.py    reads the files that jobs write on the compute nodes
-poller.py          derives the status of attempts from the job list and the status files
+target.py               `BatchTarget`, which combines the modules below
+base.py                 the interface of a batch system: building its commands and parsing their output
+slurm.py                the implementation for Slurm
+command_runner.py       runs the batch system's commands, with rate limits
+attempt_starter.py      assigns attempts to batches, and avoids nodes on which a task was lost
+submitter.py            groups attempts into batches and submits them
+job_array_files.py      the files of submitted batches
+compute_node_script.py  the script that runs on a compute node
+job_list_cache.py       a cache of the batch system's job list
+status_files.py         reads the files that jobs write on the compute nodes
+poller.py               derives the status of attempts from the job list and the status files
 """

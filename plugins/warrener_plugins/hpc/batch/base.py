@@ -13,17 +13,17 @@ from pathlib import PurePath
 from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
 from warrener.targets.base import Job, JobStatusUnknown
-from warrener.targets.host import CommandResult
+from warrener.targets.host_checks import HostCommandResult
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class BatchCommand(Generic[T]):
+class BatchSystemCommand(Generic[T]):
     """A batch system command, together with the function that parses its result."""
 
     argv: Sequence[str]
-    parse: Callable[[CommandResult], T]
+    parse: Callable[[HostCommandResult], T]
     stdin: str = ""
     """The text to pass on the command's standard input."""
     timeout_s: float = 60.0
@@ -50,40 +50,42 @@ class JobArray:
     resource_options: Sequence[str] = ()
 
 
-class SubmitAccepted(NamedTuple):
+class BatchSubmitAccepted(NamedTuple):
     """The batch system accepted the batch and gave it this job ID."""
 
     id: str
 
 
-class SubmitDeferred(NamedTuple):
+class BatchSubmitDeferred(NamedTuple):
     """The batch system is temporarily not accepting batches. `reason` is a user-facing message."""
 
     reason: str
 
 
-class SubmitTooLarge(NamedTuple):
+class BatchSubmitTooLarge(NamedTuple):
     """The batch system currently rejects a batch of this size, but may accept a smaller one."""
 
     reason: str
 
 
-class SubmitRejected(NamedTuple):
+class BatchSubmitRejected(NamedTuple):
     """The batch system will never accept this batch."""
 
     reason: str
 
 
-class SubmitUnconfirmed(NamedTuple):
+class BatchSubmitUnconfirmed(NamedTuple):
     """It is unknown whether the batch system accepted the batch."""
 
     reason: str
 
 
-SubmitResult = SubmitAccepted | SubmitDeferred | SubmitTooLarge | SubmitRejected | SubmitUnconfirmed
+SubmitResult = (
+    BatchSubmitAccepted | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected | BatchSubmitUnconfirmed
+)
 
 
-class BatchMember(NamedTuple):
+class JobArrayMember(NamedTuple):
     """Identifies one job of a job array by the array's name and the job's index in it."""
 
     batch: str
@@ -102,7 +104,7 @@ class BatchJobStatus(NamedTuple):
     and a job in the phase `unschedulable` cannot start unless it is changed.
     """
 
-    member: BatchMember
+    member: JobArrayMember
     batch_id: str
     id: str
     phase: BatchJobPhase
@@ -129,22 +131,22 @@ class BatchSystem(Protocol):
         """
         ...
 
-    def build_submit_command(self, batch: JobArray) -> BatchCommand[SubmitResult]:
+    def build_submit_command(self, batch: JobArray) -> BatchSystemCommand[SubmitResult]:
         """Return the command that submits a job array."""
         ...
 
-    def build_status_command(self) -> BatchCommand[JobStatusResult]:
+    def build_status_command(self) -> BatchSystemCommand[JobStatusResult]:
         """Return the command that lists all of this user's pending, running and recently finished jobs."""
         ...
 
-    def build_history_command(self, batches: Collection[str]) -> BatchCommand[JobStatusResult]:
+    def build_history_command(self, batches: Collection[str]) -> BatchSystemCommand[JobStatusResult]:
         """Return the command that lists the finished jobs of the named job arrays.
 
         Its result is `JobStatusUnknown` if the batch system keeps no accounting history.
         """
         ...
 
-    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchCommand[bool]:
+    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchSystemCommand[bool]:
         """Return the command that cancels a job array, or some of its jobs, in one request.
 
         The command's result is whether the batch system received the request. Unknown or finished jobs do not count as
@@ -160,7 +162,7 @@ class BatchSystem(Protocol):
         """Return the options that keep a job off the given nodes."""
         ...
 
-    def is_rate_limited(self, result: CommandResult) -> bool:
+    def is_rate_limited(self, result: HostCommandResult) -> bool:
         """Return whether a command's output shows that the controller is rate limiting this client."""
         ...
 

@@ -11,8 +11,8 @@ from typing import Final, Protocol, TypeVar
 
 import structlog
 
-from warrener.targets.host import CommandResult, run_command
-from warrener_plugins.hpc.batch.base import BatchCommand
+from warrener.targets.host_checks import HostCommandResult, run_command
+from warrener_plugins.hpc.batch.base import BatchSystemCommand
 
 T = TypeVar("T")
 INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF")
@@ -22,22 +22,22 @@ SLOWDOWN_DURATION_S: Final = 600.0
 log = structlog.get_logger(__name__)
 
 
-class CommandRunner(Protocol):
+class BatchCommandRunner(Protocol):
     """Runs commands on a host where the batch system's tools are available."""
 
-    async def run(self, command: BatchCommand[T]) -> T:
+    async def run(self, command: BatchSystemCommand[T]) -> T:
         """Run a command and return its parsed result."""
         ...
 
 
-class LocalCommandRunner:
+class LocalBatchCommandRunner:
     """Runs commands on this host, with the additional environment variables in `env`."""
 
     def __init__(self, env: Mapping[str, str] | None = None) -> None:
         found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
         self._env = {"PATH": os.defpath} | found | dict(env or {})
 
-    async def run(self, command: BatchCommand[T]) -> T:
+    async def run(self, command: BatchSystemCommand[T]) -> T:
         return command.parse(await run_command(command.argv, self._env, command.timeout_s, command.stdin))
 
 
@@ -70,16 +70,16 @@ class RateLimiter:
         )
 
 
-class RateLimitedRunner:
-    """A `CommandRunner` that limits the rate of queries and updates.
+class RateLimitedCommandRunner:
+    """A `BatchCommandRunner` that limits the rate of queries and updates.
 
     If `is_rate_limited` detects that the controller is throttling requests, both rates are halved for ten minutes.
     """
 
     def __init__(
         self,
-        runner: CommandRunner,
-        is_rate_limited: Callable[[CommandResult], bool],
+        runner: BatchCommandRunner,
+        is_rate_limited: Callable[[HostCommandResult], bool],
         *,
         queries_per_minute: int,
         updates_per_second: int,
@@ -87,12 +87,12 @@ class RateLimitedRunner:
         self._runner, self._is_rate_limited = runner, is_rate_limited
         self._rates = {"query": RateLimiter(queries_per_minute, 60.0), "update": RateLimiter(updates_per_second, 1.0)}
 
-    async def run(self, command: BatchCommand[T]) -> T:
+    async def run(self, command: BatchSystemCommand[T]) -> T:
         rate = self._rates.get(command.rate_class)
         if rate is not None:
             await rate.acquire()
 
-        def read(result: CommandResult) -> T:
+        def read(result: HostCommandResult) -> T:
             if self._is_rate_limited(result):
                 log.warning(
                     "rate limited by the batch system, halving the request rate for ten minutes",

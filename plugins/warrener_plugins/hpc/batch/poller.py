@@ -21,19 +21,19 @@ from typing import Final
 
 from warrener.core.ids import AttemptRef
 from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
-from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchMember, BatchSystem
-from warrener_plugins.hpc.batch.queue import BatchQueueCache, filter_pending
-from warrener_plugins.hpc.batch.starter import BatchAttemptStarter
+from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
+from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem, JobArrayMember
+from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
+from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
 from warrener_plugins.hpc.batch.status_files import (
+    AttemptEventFileWatcher,
     AttemptStatusFiles,
-    NodeEventWatcher,
     deliver_secrets,
     read_status_files,
     save_verdict,
     try_block_start,
 )
-from warrener_plugins.hpc.batch.store import BatchStore
-from warrener_plugins.hpc.batch.submitter import BatchTimeouts, JobCounts
+from warrener_plugins.hpc.batch.submitter import BatchJobCounts, BatchSystemTimings
 
 _KILLED_STATES: Final[dict[str, JobFinished]] = {
     "time": JobFinished(-signal.SIGKILL, 0.0, "timeout"),
@@ -117,7 +117,7 @@ Each such group needs one thread call, and one check that this worker has not be
 
 
 @dataclass(slots=True, eq=False)
-class TrackedAttempt:
+class TrackedBatchAttempt:
     """What the worker knew about an attempt's job in the batch system at the last poll."""
 
     ref: AttemptRef
@@ -153,34 +153,34 @@ class BatchJobPoller:
     def __init__(
         self,
         attempts: Path,
-        store: BatchStore,
+        store: JobArrayFileStore,
         system: BatchSystem,
         queue: BatchQueueCache,
         starter: BatchAttemptStarter,
         *,
-        timeouts: BatchTimeouts,
+        timeouts: BatchSystemTimings,
     ) -> None:
-        self._attempts, self._store, self._events = attempts, store, NodeEventWatcher(attempts)
+        self._attempts, self._store, self._events = attempts, store, AttemptEventFileWatcher(attempts)
         self._system, self._queue, self._starter, self._timeouts = system, queue, starter, timeouts
-        self._by_name: dict[str, TrackedAttempt] = {}
+        self._by_name: dict[str, TrackedBatchAttempt] = {}
         """The tracked attempts, keyed by directory name."""
-        self._tracked: dict[AttemptRef, TrackedAttempt] = {}
-        self.job_counts = JobCounts(0, 0)
-        self._unread: set[TrackedAttempt] = set()
-        self._last_polled: tuple[Sequence[TrackedAttempt], int] = ((), -1)
-        self._last_reported: Sequence[TrackedAttempt] = ()
+        self._tracked: dict[AttemptRef, TrackedBatchAttempt] = {}
+        self.job_counts = BatchJobCounts(0, 0)
+        self._unread: set[TrackedBatchAttempt] = set()
+        self._last_polled: tuple[Sequence[TrackedBatchAttempt], int] = ((), -1)
+        self._last_reported: Sequence[TrackedBatchAttempt] = ()
         self._has_unfinished = self._has_new_states = False
 
-    def get_or_track(self, ref: AttemptRef) -> TrackedAttempt:
+    def get_or_track(self, ref: AttemptRef) -> TrackedBatchAttempt:
         """Return the tracked state of an attempt, and start tracking it if necessary."""
         attempt = self._tracked.get(ref)
         if attempt is None:
-            attempt = self._tracked[ref] = self._by_name[ref.file_name] = TrackedAttempt(
+            attempt = self._tracked[ref] = self._by_name[ref.file_name] = TrackedBatchAttempt(
                 ref, self._attempts / ref.file_name
             )
         return attempt
 
-    def list_tracked(self) -> Sequence[TrackedAttempt]:
+    def list_tracked(self) -> Sequence[TrackedBatchAttempt]:
         return list(self._tracked.values())
 
     def untrack(self, ref: AttemptRef) -> None:
@@ -194,7 +194,7 @@ class BatchJobPoller:
     def clear_stale_events(self) -> None:
         self._events.clear_stale()
 
-    async def poll(self, tracked_attempts: Sequence[TrackedAttempt]) -> JobStatusUnknown | None:
+    async def poll(self, tracked_attempts: Sequence[TrackedBatchAttempt]) -> JobStatusUnknown | None:
         """Update the status of the given attempts. Returns `None` on success, or the reason for the failure."""
         await self._starter.recover()
         try:
@@ -216,12 +216,12 @@ class BatchJobPoller:
             self._queue.refresh_if_due()
         return None
 
-    def mark_dirty(self, attempt: TrackedAttempt) -> None:
+    def mark_dirty(self, attempt: TrackedBatchAttempt) -> None:
         """Mark an attempt so that the next poll rereads its files."""
         attempt.event_count += 1
         self._unread.add(attempt)
 
-    def mark_reported(self, tracked_attempts: Sequence[TrackedAttempt]) -> bool:
+    def mark_reported(self, tracked_attempts: Sequence[TrackedBatchAttempt]) -> bool:
         """Note that the attempts' current phases are being reported to the worker, and return whether there is news.
 
         There is news if an attempt has finished, or has changed phase since the previous call.
@@ -235,12 +235,12 @@ class BatchJobPoller:
             attempt.reported_phase = phase
         return is_new
 
-    def _has_changed(self, attempt: TrackedAttempt, poll_count: int) -> bool:
+    def _has_changed(self, attempt: TrackedBatchAttempt, poll_count: int) -> bool:
         return (
             attempt.event_count != attempt.events_read or attempt.poll_number != poll_count
         ) and not attempt.is_finished
 
-    async def _evaluate_changed(self, changed: Sequence[TrackedAttempt], poll_count: int) -> None:
+    async def _evaluate_changed(self, changed: Sequence[TrackedBatchAttempt], poll_count: int) -> None:
         await self._refresh_status_files(
             [
                 attempt
@@ -258,15 +258,15 @@ class BatchJobPoller:
         if changed:
             self._has_new_states, self.job_counts = True, self._count_jobs()
 
-    def _count_jobs(self) -> JobCounts:
+    def _count_jobs(self) -> BatchJobCounts:
         submitted = [
             attempt.state
             for attempt in self.list_tracked()
             if not attempt.is_starting and isinstance(attempt.state, JobActive)
         ]
-        return JobCounts(len(submitted), sum(state.phase == "waiting" for state in submitted))
+        return BatchJobCounts(len(submitted), sum(state.phase == "waiting" for state in submitted))
 
-    async def _refresh_status_files(self, tracked_attempts: Sequence[TrackedAttempt]) -> None:
+    async def _refresh_status_files(self, tracked_attempts: Sequence[TrackedBatchAttempt]) -> None:
         """Reread the status files of the given attempts, and write the secrets for any job that is waiting for them."""
         if not tracked_attempts:
             return
@@ -290,7 +290,7 @@ class BatchJobPoller:
                     with contextlib.suppress(OSError):
                         await asyncio.to_thread(deliver_secrets, attempt.directory, attempt.secrets)
 
-    def _is_consistent(self, attempt: TrackedAttempt) -> bool:
+    def _is_consistent(self, attempt: TrackedBatchAttempt) -> bool:
         """Return whether the batch system's status agrees with the attempt's last known status files."""
         if attempt.status_files is None or attempt.status_files.end is not None:
             return False
@@ -299,10 +299,12 @@ class BatchJobPoller:
             return any(row.phase == "running" for row in rows)
         return bool(rows) and len(filter_pending(rows)) == len(rows)
 
-    async def _evaluate(self, tracked_attempts: Sequence[TrackedAttempt]) -> Mapping[TrackedAttempt, JobStatus]:
+    async def _evaluate(
+        self, tracked_attempts: Sequence[TrackedBatchAttempt]
+    ) -> Mapping[TrackedBatchAttempt, JobStatus]:
         """Determine the status of each attempt. Final states inferred from the batch system are saved to disk."""
-        states: dict[TrackedAttempt, JobStatus] = {}
-        inferred: dict[TrackedAttempt, JobStatus] = {}
+        states: dict[TrackedBatchAttempt, JobStatus] = {}
+        inferred: dict[TrackedBatchAttempt, JobStatus] = {}
         for attempt in tracked_attempts:
             status_files = attempt.status_files
             assert status_files is not None
@@ -322,7 +324,7 @@ class BatchJobPoller:
             states.update(await asyncio.to_thread(_save_verdicts, verdicts))
         return states
 
-    def _get_recorded_end(self, attempt: TrackedAttempt, status_files: AttemptStatusFiles) -> JobStatus | None:
+    def _get_recorded_end(self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles) -> JobStatus | None:
         """Return the final state recorded in an attempt's files, or `None` if they are not conclusive."""
         if status_files.end is not None and status_files.is_final:
             return status_files.end
@@ -336,7 +338,7 @@ class BatchJobPoller:
         return None
 
     def _evaluate_external_stop(
-        self, attempt: TrackedAttempt, status_files: AttemptStatusFiles, end: JobFinished
+        self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles, end: JobFinished
     ) -> JobStatus:
         """Return the status of an attempt whose command was stopped by something other than its worker.
 
@@ -352,7 +354,7 @@ class BatchJobPoller:
             return JobActive("running")
         return self._exclude_failed_node(attempt, attribute_external_stop(end, rows), rows)
 
-    async def _evaluate_unfinished(self, attempt: TrackedAttempt, status_files: AttemptStatusFiles) -> JobStatus:
+    async def _evaluate_unfinished(self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles) -> JobStatus:
         members = self._starter.get_members(attempt.ref) if status_files.owner is None else {status_files.owner.member}
         if not members and not status_files.has_started and attempt.stop_requested_s is None:
             return _NOT_SUBMITTED
@@ -369,7 +371,7 @@ class BatchJobPoller:
             )
         return await self._evaluate_missing(attempt, status_files, rows, members)
 
-    async def _evaluate_pending(self, attempt: TrackedAttempt, row: BatchJobStatus) -> JobStatus:
+    async def _evaluate_pending(self, attempt: TrackedBatchAttempt, row: BatchJobStatus) -> JobStatus:
         """Return the status of a pending attempt. If it stays unschedulable for too long, it is rejected."""
         reason = self._system.describe_pending(row)
         if row.phase != "unschedulable" or self._queue.error:
@@ -383,7 +385,7 @@ class BatchJobPoller:
         return await asyncio.to_thread(_close_unstarted, attempt, JobFinished(0, 0.0, "rejected", reason))
 
     def _get_job_statuses(
-        self, status_files: AttemptStatusFiles, members: Collection[BatchMember]
+        self, status_files: AttemptStatusFiles, members: Collection[JobArrayMember]
     ) -> Sequence[BatchJobStatus]:
         """Return the batch system's status of the job that started an attempt, or else of all jobs submitted for it."""
         if status_files.owner is not None:
@@ -397,10 +399,10 @@ class BatchJobPoller:
 
     async def _evaluate_missing(
         self,
-        attempt: TrackedAttempt,
+        attempt: TrackedBatchAttempt,
         status_files: AttemptStatusFiles,
         rows: Sequence[BatchJobStatus],
-        members: Collection[BatchMember],
+        members: Collection[JobArrayMember],
     ) -> JobStatus:
         """Return the status of an attempt that has reported no result, although its job is no longer listed as active.
 
@@ -438,7 +440,7 @@ class BatchJobPoller:
         return end if status_files.has_started else await asyncio.to_thread(_close_unstarted, attempt, end)
 
     def _exclude_failed_node(
-        self, attempt: TrackedAttempt, end: JobFinished | JobLost, rows: Sequence[BatchJobStatus]
+        self, attempt: TrackedBatchAttempt, end: JobFinished | JobLost, rows: Sequence[BatchJobStatus]
     ) -> JobFinished | JobLost:
         """If the attempt was lost, exclude its node for the task's later attempts. Returns `end` unchanged."""
         owner = attempt.status_files.owner if attempt.status_files is not None else None
@@ -447,7 +449,7 @@ class BatchJobPoller:
         return end
 
 
-def _close_unstarted(attempt: TrackedAttempt, end: JobFinished | JobLost) -> JobStatus:
+def _close_unstarted(attempt: TrackedBatchAttempt, end: JobFinished | JobLost) -> JobStatus:
     """Prevent any job from starting an attempt, and return its final state `end`.
 
     If a job has just started the attempt, return the status "running" instead.
@@ -459,10 +461,10 @@ def _close_unstarted(attempt: TrackedAttempt, end: JobFinished | JobLost) -> Job
 
 
 def _save_verdicts(
-    verdicts: Mapping[TrackedAttempt, JobFinished | JobLost],
-) -> Mapping[TrackedAttempt, JobFinished | JobLost]:
+    verdicts: Mapping[TrackedBatchAttempt, JobFinished | JobLost],
+) -> Mapping[TrackedBatchAttempt, JobFinished | JobLost]:
     return {attempt: save_verdict(attempt.directory, verdict) for attempt, verdict in verdicts.items()}
 
 
-def _read_all_status_files(tracked_attempts: Sequence[TrackedAttempt]) -> Sequence[AttemptStatusFiles]:
+def _read_all_status_files(tracked_attempts: Sequence[TrackedBatchAttempt]) -> Sequence[AttemptStatusFiles]:
     return [read_status_files(attempt.directory) for attempt in tracked_attempts]

@@ -18,20 +18,20 @@ from functools import cache
 from typing import Final
 
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
-from warrener.targets.host import NOT_STARTED_EXIT_CODE, CommandResult
+from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE, HostCommandResult
 from warrener_plugins.hpc.batch.base import (
-    BatchCommand,
     BatchJobPhase,
     BatchJobStatus,
-    BatchMember,
+    BatchSubmitAccepted,
+    BatchSubmitDeferred,
+    BatchSubmitRejected,
+    BatchSubmitTooLarge,
+    BatchSubmitUnconfirmed,
+    BatchSystemCommand,
     JobArray,
+    JobArrayMember,
     JobStatusResult,
-    SubmitAccepted,
-    SubmitDeferred,
-    SubmitRejected,
     SubmitResult,
-    SubmitTooLarge,
-    SubmitUnconfirmed,
     TerminationCause,
 )
 
@@ -155,7 +155,7 @@ class SlurmBatchSystem:
             lines.append(f"--time={math.ceil(_compute_time_limit_s(job, job.timeout_s) / 60)}")
         return lines
 
-    def build_submit_command(self, batch: JobArray) -> BatchCommand[SubmitResult]:
+    def build_submit_command(self, batch: JobArray) -> BatchSystemCommand[SubmitResult]:
         # Without --requeue, a node that cannot start the last member of an array makes Slurm cancel all members.
         options = [
             f"--job-name={batch.name}", f"--array=0-{batch.size - 1}", "--output=/dev/null",
@@ -165,7 +165,7 @@ class SlurmBatchSystem:
         # The shell does the redirection, because Slurm would expand any `%` in an --output path.
         log = shlex.quote(f"{batch.directory}/log")
         script = f"#!/bin/sh\nexec {batch.command} {member} >>{log} 2>&1\n"
-        return BatchCommand(
+        return BatchSystemCommand(
             ("sbatch", "--parsable", *options),
             _parse_submit_result,
             stdin=script,
@@ -173,25 +173,25 @@ class SlurmBatchSystem:
             rate_class="update",
         )
 
-    def build_status_command(self) -> BatchCommand[JobStatusResult]:
+    def build_status_command(self) -> BatchSystemCommand[JobStatusResult]:
         # Another job's name can contain anything, even a newline. It is the only free-text column requested, and it is
         # truncated to one character more than our own names, which is too short to hold a forged line.
         argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%15j")
-        return BatchCommand(argv, _parse_status_result, rate_class="query")
+        return BatchSystemCommand(argv, _parse_status_result, rate_class="query")
 
-    def build_history_command(self, batches: Collection[str]) -> BatchCommand[JobStatusResult]:
+    def build_history_command(self, batches: Collection[str]) -> BatchSystemCommand[JobStatusResult]:
         argv = ("sacct", "-P", "-X", "-D", "-S", "now-7days", "--name", ",".join(sorted(batches)),
                 "-o", "JobID,State,Reason,NodeList,JobName")  # fmt: skip
-        return BatchCommand(argv, _parse_status_result)
+        return BatchSystemCommand(argv, _parse_status_result)
 
-    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchCommand[bool]:
+    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchSystemCommand[bool]:
         which = batch_id if indexes is None else f"{batch_id}_[{_format_ranges(sorted(indexes))}]"
-        return BatchCommand(("scancel", which), _parse_cancel_result, rate_class="update")
+        return BatchSystemCommand(("scancel", which), _parse_cancel_result, rate_class="update")
 
     def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
         return [f"--exclude={','.join(sorted(nodes))}"] if nodes else []
 
-    def is_rate_limited(self, result: CommandResult) -> bool:
+    def is_rate_limited(self, result: HostCommandResult) -> bool:
         return RATE_LIMIT_PATTERN.search(result.stderr) is not None
 
     def describe_pending(self, row: BatchJobStatus) -> str:
@@ -226,28 +226,30 @@ def _compute_time_limit_s(job: Job, timeout_s: float) -> float:
     return timeout_s + checkpoint_s + after_s + 2 * job.grace_s + _TIME_LIMIT_MARGIN_S
 
 
-def _parse_submit_result(result: CommandResult) -> SubmitResult:
+def _parse_submit_result(result: HostCommandResult) -> SubmitResult:
     message = _summarize_error(result.stderr or result.stdout)
     if result.code is None:
-        return SubmitUnconfirmed("sbatch timed out")
+        return BatchSubmitUnconfirmed("sbatch timed out")
     if result.code == 0:
         last = result.stdout.strip().rpartition("\n")[2]  # A site's wrapper may print its own messages first.
         found = _JOB_ID_PATTERN.fullmatch(last.strip())
-        return SubmitAccepted(found[1]) if found else SubmitUnconfirmed(f"sbatch printed no job ID: {message}")
+        return (
+            BatchSubmitAccepted(found[1]) if found else BatchSubmitUnconfirmed(f"sbatch printed no job ID: {message}")
+        )
     if result.code == NOT_STARTED_EXIT_CODE:
-        return SubmitDeferred(message)
+        return BatchSubmitDeferred(message)
     if result.code < 0 or CONNECTION_FAILURE_PATTERN.search(message):
-        return SubmitUnconfirmed(f"sbatch may or may not have submitted the job: {message}")
+        return BatchSubmitUnconfirmed(f"sbatch may or may not have submitted the job: {message}")
     if SUBMIT_LIMIT_PATTERN.search(message):
-        return SubmitTooLarge(f"Slurm's submission limit is reached: {message}")
+        return BatchSubmitTooLarge(f"Slurm's submission limit is reached: {message}")
     return (
-        SubmitDeferred(f"Slurm is not accepting jobs right now: {message}")
+        BatchSubmitDeferred(f"Slurm is not accepting jobs right now: {message}")
         if TEMPORARY_FAILURE_PATTERN.search(message)
-        else SubmitRejected(f"Slurm rejected the job: {message}")
+        else BatchSubmitRejected(f"Slurm rejected the job: {message}")
     )
 
 
-def _parse_cancel_result(result: CommandResult) -> bool:
+def _parse_cancel_result(result: HostCommandResult) -> bool:
     is_unreachable = (
         result.code is None
         or CONNECTION_FAILURE_PATTERN.search(result.stderr)
@@ -256,7 +258,7 @@ def _parse_cancel_result(result: CommandResult) -> bool:
     return result.code == 0 or not is_unreachable
 
 
-def _parse_status_result(result: CommandResult) -> JobStatusResult:
+def _parse_status_result(result: HostCommandResult) -> JobStatusResult:
     if result.code != 0:
         return JobStatusUnknown(f"Slurm is not responding: {_summarize_error(result.stderr) or 'timed out'}")
     if _STATUS_HEADER not in result.stdout.lower():
@@ -282,7 +284,7 @@ def _parse_status_line(line: str, intern_text: Callable[[str], str]) -> BatchJob
     phase = _get_phase(state, reason)
     name, batch_id, state, detail = map(intern_text, (name.rstrip(), match[1], state, detail))
     return BatchJobStatus(
-        BatchMember(name, int(match[2])), batch_id, fields[0], phase, state, detail, node, termination_cause
+        JobArrayMember(name, int(match[2])), batch_id, fields[0], phase, state, detail, node, termination_cause
     )
 
 

@@ -26,17 +26,17 @@ from warrener.fs.safe_io import open_directory, read_regular_file, write_atomica
 from warrener.targets import attempt_dir as disk
 from warrener.targets.base import JobFinished, JobLost
 from warrener.targets.runner import EXTERNAL_STOP_MESSAGE
-from warrener_plugins.hpc.batch.base import BatchMember
+from warrener_plugins.hpc.batch.base import JobArrayMember
 
 _SIGNAL_EXIT_CODES = frozenset(code for number in (signal.SIGTERM, signal.SIGKILL) for code in (-number, 128 + number))
 """Exit codes of a command that the batch system may have killed. Its signal can reach the command before the runner."""
 _VERDICT_BYTES = 64 * 1024
 
 
-class OwningJob(NamedTuple):
+class AttemptClaimingJob(NamedTuple):
     """The batch job that started an attempt: its position in its job array, its job ID, and its compute node."""
 
-    member: BatchMember
+    member: JobArrayMember
     id: str
     node: str = ""
 
@@ -61,7 +61,7 @@ class AttemptStatusFiles(NamedTuple):
 
     end: JobFinished | None
     has_started: bool
-    owner: OwningJob | None
+    owner: AttemptClaimingJob | None
     needs_secrets: bool
     stop_requested: bool
     heartbeat_mtime: int
@@ -85,7 +85,7 @@ def read_status_files(directory: Path) -> AttemptStatusFiles:
     )  # fmt: skip
 
 
-def read_owning_job(directory: Path) -> OwningJob | None:
+def read_owning_job(directory: Path) -> AttemptClaimingJob | None:
     """Return the batch job that started an attempt, or `None` if there is none or the `owner` file is damaged."""
     return _parse_owner(_read_owner(directory))
 
@@ -176,10 +176,10 @@ def _read_owner(directory: Path) -> str:
     return text or ("damaged" if has_started else "")
 
 
-def _parse_owner(text: str) -> OwningJob | None:
+def _parse_owner(text: str) -> AttemptClaimingJob | None:
     match text.split(" "):
         case [batch, index, number, *node] if index.isdecimal():
-            return OwningJob(BatchMember(batch, int(index)), number, " ".join(node))
+            return AttemptClaimingJob(JobArrayMember(batch, int(index)), number, " ".join(node))
         case _:
             return None
 
@@ -194,7 +194,7 @@ def prepare_end_event_path(directory: Path) -> Path:
     return events_dir / f"{directory.name}.ended"
 
 
-class NodeEventWatcher:
+class AttemptEventFileWatcher:
     """Detects the marker files that compute nodes create when attempts start or end. All methods block on disk I/O."""
 
     def __init__(self, attempts: Path) -> None:

@@ -20,16 +20,21 @@ import structlog
 
 from warrener.targets.base import JobStatusUnknown
 from warrener_plugins.hpc.batch.base import (
+    BatchSubmitAccepted,
+    BatchSubmitDeferred,
+    BatchSubmitRejected,
+    BatchSubmitTooLarge,
+    BatchSubmitUnconfirmed,
     BatchSystem,
-    SubmitAccepted,
-    SubmitDeferred,
-    SubmitRejected,
     SubmitResult,
-    SubmitTooLarge,
-    SubmitUnconfirmed,
 )
-from warrener_plugins.hpc.batch.command_runner import CommandRunner
-from warrener_plugins.hpc.batch.store import MAX_BATCH_SIZE, AttemptSubmission, BatchStore, StoredBatch
+from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
+from warrener_plugins.hpc.batch.job_array_files import (
+    MAX_BATCH_SIZE,
+    AttemptToSubmit,
+    JobArrayFileStore,
+    StoredJobArray,
+)
 
 log = structlog.get_logger(__name__)
 
@@ -37,7 +42,7 @@ _REQUIRED_CLEAN_POLLS = 2
 _MAX_BACKOFF_S = 300.0
 
 
-class BatchTimeouts(NamedTuple):
+class BatchSystemTimings(NamedTuple):
     """Timeouts, polling intervals and rate limits of a batch target.
 
     Attributes:
@@ -69,10 +74,10 @@ class BatchTimeouts(NamedTuple):
     updates_per_second: int = 2
 
 
-DEFAULT_BATCH_TIMEOUTS = BatchTimeouts()
+DEFAULT_BATCH_TIMEOUTS = BatchSystemTimings()
 
 
-class JobCounts(NamedTuple):
+class BatchJobCounts(NamedTuple):
     """The number of attempts in the batch system, and how many of them have not started."""
 
     total: int
@@ -80,42 +85,42 @@ class JobCounts(NamedTuple):
 
 
 @dataclass(slots=True)
-class _PendingBatch:
+class _PendingJobArray:
     """Attempts with the same resource options that are waiting to be submitted, and when the wait began."""
 
     since_s: float
-    attempts: list[tuple[AttemptSubmission, asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected]]] = field(
-        default_factory=list
-    )
+    attempts: list[
+        tuple[AttemptToSubmit, asyncio.Future[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected]]
+    ] = field(default_factory=list)
 
 
-class BatchSubmitter:
+class JobArraySubmitter:
     """Collects attempts with equal resource requests, and submits them to the batch system as job arrays."""
 
     def __init__(
         self,
-        store: BatchStore,
+        store: JobArrayFileStore,
         system: BatchSystem,
-        runner: CommandRunner,
-        timeouts: BatchTimeouts,
-        get_job_counts: Callable[[], JobCounts],
+        runner: BatchCommandRunner,
+        timeouts: BatchSystemTimings,
+        get_job_counts: Callable[[], BatchJobCounts],
     ) -> None:
         self._store, self._system, self._runner, self._timeouts = store, system, runner, timeouts
         self._get_job_counts = get_job_counts
-        self._pending: dict[tuple[str, ...], _PendingBatch] = {}
+        self._pending: dict[tuple[str, ...], _PendingJobArray] = {}
         self._task: asyncio.Task[None] | None = None
         self._batch_full = asyncio.Event()
         self._lock = asyncio.Lock()
         self._max_batch_size = MAX_BATCH_SIZE
         """The size limit for the next batch. It adapts, because clusters have limits whose remaining headroom varies.
         """
-        self._deferral = SubmitDeferred("")
+        self._deferral = BatchSubmitDeferred("")
         """The reason why the cluster last deferred a submission."""
         self._backoff_until_s = float("-inf")
         self._resume_below = 0
         self._backoff_s = 0.0
 
-    def get_deferral(self) -> SubmitDeferred | None:
+    def get_deferral(self) -> BatchSubmitDeferred | None:
         """Return the reason why submissions are paused, or `None` if they are not."""
         return self._deferral if self.get_retry_delay_s() > 0 else None
 
@@ -125,15 +130,15 @@ class BatchSubmitter:
             return 0.0
         return max(0.0, self._backoff_until_s - asyncio.get_running_loop().time())
 
-    async def submit(self, attempt: AttemptSubmission) -> StoredBatch | SubmitDeferred | SubmitRejected:
+    async def submit(self, attempt: AttemptToSubmit) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected:
         """Submit an attempt as part of a batch, and return that batch or the reason why it was not submitted.
 
         Raises:
             OSError: If the batch cannot be stored.
         """
         loop = asyncio.get_running_loop()
-        future: asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected] = loop.create_future()
-        pending = self._pending.setdefault(attempt.resource_options, _PendingBatch(loop.time()))
+        future: asyncio.Future[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected] = loop.create_future()
+        pending = self._pending.setdefault(attempt.resource_options, _PendingJobArray(loop.time()))
         pending.attempts.append((attempt, future))
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._submit_all())
@@ -141,7 +146,7 @@ class BatchSubmitter:
             self._batch_full.set()
         return await future
 
-    async def confirm(self, stored: StoredBatch) -> StoredBatch | SubmitDeferred | SubmitRejected:
+    async def confirm(self, stored: StoredJobArray) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected:
         """Check whether a job array with an unconfirmed submission reached the batch system, and submit it if not."""
         while (accepted := await self._find_started(stored.batch.name)) is None:
             try:
@@ -153,7 +158,7 @@ class BatchSubmitter:
                 result = await self._submit_until_resolved(stored, unconfirmed=True)
             finally:
                 self._lock.release()
-            return SubmitDeferred(result.reason) if isinstance(result, SubmitTooLarge) else result
+            return BatchSubmitDeferred(result.reason) if isinstance(result, BatchSubmitTooLarge) else result
         return await self._record_accepted(stored, accepted)
 
     async def _submit_all(self) -> None:
@@ -171,42 +176,42 @@ class BatchSubmitter:
             except TimeoutError:
                 pass
 
-    def _get_due_time_s(self, pending: _PendingBatch) -> float:
+    def _get_due_time_s(self, pending: _PendingJobArray) -> float:
         """Return the time at which a group of pending attempts should be submitted."""
         if len(pending.attempts) >= self._max_batch_size:
             return float("-inf")
         share = min(1.0, self._get_job_counts().waiting / MAX_BATCH_SIZE)
         return pending.since_s + max(self._timeouts.batch_window_s, share * self._timeouts.max_batch_window_s)
 
-    async def _submit_pending(self, resource_options: tuple[str, ...], pending: _PendingBatch) -> None:
+    async def _submit_pending(self, resource_options: tuple[str, ...], pending: _PendingJobArray) -> None:
         entries = pending.attempts[: self._max_batch_size]
         del pending.attempts[: self._max_batch_size]
         pending.since_s = asyncio.get_running_loop().time()
         if not pending.attempts:
             del self._pending[resource_options]
-        result: StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected
+        result: StoredJobArray | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected
         try:
             result = self.get_deferral() or await self._submit_batch([attempt for attempt, _ in entries])
         except Exception as error:  # noqa: BLE001 - the error is passed on to every waiting caller
             for _, future in entries:
                 future.set_exception(error)
             return
-        if isinstance(result, SubmitTooLarge):
+        if isinstance(result, BatchSubmitTooLarge):
             self._max_batch_size = max(1, len(entries) // 2)
             if len(entries) > 1:
                 requeued = self._pending.setdefault(resource_options, pending)
                 requeued.attempts[:0], requeued.since_s = entries, float("-inf")
                 return
-            result = SubmitDeferred(result.reason)
-        if isinstance(result, SubmitDeferred):
+            result = BatchSubmitDeferred(result.reason)
+        if isinstance(result, BatchSubmitDeferred):
             self._start_backoff(result)
-        elif isinstance(result, StoredBatch):
+        elif isinstance(result, StoredJobArray):
             self._max_batch_size = min(MAX_BATCH_SIZE, self._max_batch_size + self._max_batch_size // 4 + 1)
             self._backoff_s = 0.0
         for _, future in entries:
             future.set_result(result)
 
-    def _start_backoff(self, result: SubmitDeferred) -> None:
+    def _start_backoff(self, result: BatchSubmitDeferred) -> None:
         """Pause submissions after the batch system has temporarily refused one.
 
         The pause ends when a tenth of this worker's jobs have left the batch system, or after a delay that doubles with
@@ -219,43 +224,43 @@ class BatchSubmitter:
         self._resume_below = self._get_job_counts().total * 9 // 10
 
     async def _submit_batch(
-        self, attempts: Sequence[AttemptSubmission]
-    ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
+        self, attempts: Sequence[AttemptToSubmit]
+    ) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected:
         async with self._lock:
             return await self._submit_until_resolved(
                 await asyncio.to_thread(self._store.create, attempts), unconfirmed=False
             )
 
     async def _submit_until_resolved(
-        self, stored: StoredBatch, *, unconfirmed: bool
-    ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
+        self, stored: StoredJobArray, *, unconfirmed: bool
+    ) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected:
         """Submit a job array, and return it with its job ID, or return the reason why it was refused.
 
         If a submission has an unknown outcome, the array is looked for in the batch system and resubmitted if it is not
         there. With `unconfirmed`, this starts with the search.
         """
         name, command = stored.batch.name, self._system.build_submit_command(stored.batch)
-        result: SubmitResult = SubmitUnconfirmed("the worker exited during the submission")
+        result: SubmitResult = BatchSubmitUnconfirmed("the worker exited during the submission")
         if not unconfirmed:
             result = await self._runner.run(command)
-        while isinstance(result, SubmitUnconfirmed):
+        while isinstance(result, BatchSubmitUnconfirmed):
             log.warning("batch submission is unconfirmed, searching for the batch", batch=name, reason=result.reason)
             found = await self._find_submitted(name)
             result = await self._runner.run(command) if found is None else found
-        if not isinstance(result, SubmitAccepted):
+        if not isinstance(result, BatchSubmitAccepted):
             await asyncio.to_thread(self._store.remove, name)
             return result
         return await self._record_accepted(stored, result)
 
-    async def _record_accepted(self, stored: StoredBatch, accepted: SubmitAccepted) -> StoredBatch:
+    async def _record_accepted(self, stored: StoredJobArray, accepted: BatchSubmitAccepted) -> StoredJobArray:
         await asyncio.to_thread(self._store.record_submitted, stored.batch.name, accepted.id)
         return replace(stored, id=accepted.id)
 
-    async def _find_started(self, name: str) -> SubmitAccepted | None:
+    async def _find_started(self, name: str) -> BatchSubmitAccepted | None:
         number = await asyncio.to_thread(self._store.find_started_id, name)
-        return None if number is None else SubmitAccepted(number)
+        return None if number is None else BatchSubmitAccepted(number)
 
-    async def _find_submitted(self, name: str) -> SubmitAccepted | None:
+    async def _find_submitted(self, name: str) -> BatchSubmitAccepted | None:
         """Look for a job array whose submission had an unknown outcome. Return its job ID, or None if it never arrived.
 
         The array is found through a job that has started, or by its name. It counts as absent once two successful
@@ -274,6 +279,6 @@ class BatchSubmitter:
             known = [*current, *(() if isinstance(history, JobStatusUnknown) else history)]
             if ids := {row.batch_id for row in known if row.member.batch == name}:
                 # The lowest ID is ours, because any other job must have copied the name later.
-                return SubmitAccepted(min(ids, key=int))
+                return BatchSubmitAccepted(min(ids, key=int))
             clean_polls += 1
         return None

@@ -37,13 +37,13 @@ from warrener.targets.base import (
 )
 from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.output_reader import LocalOutputReader
+from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
 from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem
-from warrener_plugins.hpc.batch.command_runner import CommandRunner, RateLimitedRunner
-from warrener_plugins.hpc.batch.poller import BatchJobPoller, TrackedAttempt
-from warrener_plugins.hpc.batch.queue import BatchQueueCache, filter_pending
-from warrener_plugins.hpc.batch.starter import BatchAttemptStarter
-from warrener_plugins.hpc.batch.store import BatchStore
-from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSubmitter, BatchTimeouts
+from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, RateLimitedCommandRunner
+from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
+from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
+from warrener_plugins.hpc.batch.poller import BatchJobPoller, TrackedBatchAttempt
+from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSystemTimings, JobArraySubmitter
 
 STOP_POLL_INTERVAL_S = 5.0
 """How often a runner on a compute node checks for a stop request."""
@@ -60,22 +60,22 @@ class BatchTarget:
         self,
         attempts: Path,
         system: BatchSystem,
-        runner: CommandRunner,
-        timeouts: BatchTimeouts = DEFAULT_BATCH_TIMEOUTS,
+        runner: BatchCommandRunner,
+        timeouts: BatchSystemTimings = DEFAULT_BATCH_TIMEOUTS,
         stop_poll_interval_s: float = STOP_POLL_INTERVAL_S,
         *,
         lease_dir: FailoverLeaseDirectory | None = None,
     ) -> None:
         """Create the target. A shorter `stop_poll_interval_s` stops jobs sooner but adds load on the file server."""
         self._attempts, self._timeouts = attempts.absolute(), timeouts
-        self._store = BatchStore(self._attempts.with_name("batches"))
-        runner = RateLimitedRunner(
+        self._store = JobArrayFileStore(self._attempts.with_name("batches"))
+        runner = RateLimitedCommandRunner(
             runner,
             system.is_rate_limited,
             queries_per_minute=timeouts.queries_per_minute,
             updates_per_second=timeouts.updates_per_second,
         )
-        submitter = BatchSubmitter(self._store, system, runner, timeouts, lambda: self._poller.job_counts)
+        submitter = JobArraySubmitter(self._store, system, runner, timeouts, lambda: self._poller.job_counts)
         self._queue = BatchQueueCache(system, runner, timeouts, self._on_queue_refresh)
         self._starter = BatchAttemptStarter(
             self._attempts,
@@ -193,7 +193,7 @@ class BatchTarget:
             if filter_pending(rows):  # Pending jobs disappear immediately, and no runner reports that.
                 self._queue.refresh_debounced()
 
-    def _find_jobs_to_cancel(self, attempt: TrackedAttempt, now_s: float) -> Sequence[BatchJobStatus]:
+    def _find_jobs_to_cancel(self, attempt: TrackedBatchAttempt, now_s: float) -> Sequence[BatchJobStatus]:
         stop_requested_s, is_rejected = (
             attempt.stop_requested_s,
             isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "rejected",

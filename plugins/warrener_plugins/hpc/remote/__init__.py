@@ -1,7 +1,7 @@
 """A target on another host. A helper process there runs a local or batch target, and the worker calls it by RPC.
 
 target.py          `RemoteTarget`, the worker's side
-channel.py         the RPC client; codec.py encodes jobs and their states as JSON
+rpc_channel.py     the RPC client; codec.py encodes jobs and their states as JSON
 bootstrap.py       packages the helper's code and installs it on the host; ssh.py starts it over SSH
 rpc_server.py      the request loop that all helpers share
 target_server.py   the helper that runs jobs; file_cache.py stores their files

@@ -24,7 +24,7 @@ _SHIPPED_MODULES = {
         "__init__.py",
         "core/__init__.py",
         "core/errors.py",
-        "core/findings.py",
+        "core/doctor_findings.py",
         "core/ids.py",
         "core/sizes.py",
         "environments/__init__.py",
@@ -89,7 +89,7 @@ error message.
 """
 
 
-class HelperArchive(NamedTuple):
+class RemoteHelperArchive(NamedTuple):
     """The code to upload to an SSH host, as a tar archive, with its digest and the digest of each module by path."""
 
     tar: bytes
@@ -98,7 +98,7 @@ class HelperArchive(NamedTuple):
 
 
 @cache
-def build_helper_archive() -> HelperArchive:
+def build_helper_archive() -> RemoteHelperArchive:
     """Build the tar archive of the Python modules that the helper process on an SSH host needs."""
     buffer, modules = io.BytesIO(), {}
     with tarfile.open(fileobj=buffer, mode="w") as tar:
@@ -110,7 +110,7 @@ def build_helper_archive() -> HelperArchive:
                 entry.size, entry.mode = len(data), 0o600
                 tar.addfile(entry, io.BytesIO(data))
                 modules[entry.name] = sha256(data).hexdigest()
-    return HelperArchive(buffer.getvalue(), sha256(buffer.getvalue()).hexdigest()[:32], modules)
+    return RemoteHelperArchive(buffer.getvalue(), sha256(buffer.getvalue()).hexdigest()[:32], modules)
 
 
 def _find_package_dir(package: str) -> Path:

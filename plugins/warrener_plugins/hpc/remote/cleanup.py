@@ -9,17 +9,17 @@ from typing import Any, TypeVar
 from pydantic import TypeAdapter
 
 from warrener.core.ids import RunId, is_run_id
-from warrener.fs.retention import (
+from warrener.fs.cleanup_policy import (
     CleanupCandidate,
     CleanupResult,
     CoroutineRunner,
-    Removal,
     RetentionPolicy,
     RunStatusLookup,
+    SelectedRemoval,
 )
 from warrener.maintenance.site_cleanup import REMOVAL_BATCH_SIZE, fetch_run_statuses
 from warrener_plugins.hpc.remote import cleanup_server
-from warrener_plugins.hpc.remote.channel import RpcChannel, translate_protocol_errors
+from warrener_plugins.hpc.remote.rpc_channel import RpcChannel, translate_protocol_errors
 
 T = TypeVar("T")
 
@@ -46,7 +46,7 @@ class RemoteSiteCleaner:
             else self._call(list[CleanupCandidate], "scan", retention=asdict(retention), statuses=statuses)
         )
 
-    def remove(self, removals: Sequence[Removal]) -> CleanupResult:
+    def remove(self, removals: Sequence[SelectedRemoval]) -> CleanupResult:
         result = CleanupResult()
         for first in range(0, max(1, len(removals)), REMOVAL_BATCH_SIZE):
             batch = removals[first : first + REMOVAL_BATCH_SIZE]

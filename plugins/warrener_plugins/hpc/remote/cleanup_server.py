@@ -12,30 +12,30 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.core.ids import RunId
-from warrener.fs.retention import CleanupCandidate, Removal, RetentionPolicy
-from warrener.fs.site import SiteLayout
-from warrener.maintenance.site_cleanup import SiteCleaner, list_run_entries
+from warrener.fs.cleanup_policy import CleanupCandidate, RetentionPolicy, SelectedRemoval
+from warrener.fs.site_layout import SiteLayout
+from warrener.maintenance.site_cleanup import LocalSiteCleaner, list_run_entries
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
 RunStatusMap = Mapping[RunId, tuple[float | None, bool] | None]
 """For each run, the seconds since it finished and whether it can be retried, or `None` if it is not in the database."""
 
 
-class _RunStatus(NamedTuple):
+class _RunRetentionStatus(NamedTuple):
     finished_ago_s: float | None = None
     retriable: bool = False
 
 
 def main(options: dict[str, Any]) -> None:
     """Serve requests on standard input and output. `options["root"]` is the site's root directory."""
-    serve_rpc(_CleanupServer(SiteLayout("remote", Path(options["root"]))))
+    serve_rpc(_SiteCleanupRpcHandler(SiteLayout("remote", Path(options["root"]))))
 
 
-class _CleanupServer:
+class _SiteCleanupRpcHandler:
     """The server's RPC methods. Requests arrive one at a time, so the methods may block on disk I/O."""
 
     def __init__(self, site: SiteLayout) -> None:
-        self._site, self._cleaner = site, SiteCleaner(site, self._get_statuses)
+        self._site, self._cleaner = site, LocalSiteCleaner(site, self._get_statuses)
         self._statuses: RunStatusMap = {}
 
     async def get_free_bytes(self) -> int:
@@ -55,11 +55,13 @@ class _CleanupServer:
         self._statuses = statuses
         return asdict(
             self._cleaner.remove(
-                [Removal(CleanupCandidate(**removal["candidate"]), removal["reason"]) for removal in removals]
+                [SelectedRemoval(CleanupCandidate(**removal["candidate"]), removal["reason"]) for removal in removals]
             )
         )
 
-    def _get_statuses(self, runs: Collection[RunId]) -> Mapping[RunId, _RunStatus]:
+    def _get_statuses(self, runs: Collection[RunId]) -> Mapping[RunId, _RunRetentionStatus]:
         return {
-            run: _RunStatus(*status) for run in runs if (status := self._statuses.get(run, _RunStatus())) is not None
+            run: _RunRetentionStatus(*status)
+            for run in runs
+            if (status := self._statuses.get(run, _RunRetentionStatus())) is not None
         }

@@ -15,9 +15,9 @@ from warrener.targets.base import (
     BeforeCommand,
     CheckpointConfig,
     Job,
+    JobOutputChunk,
     JobResources,
     JobStatus,
-    OutputChunk,
 )
 
 FRAME_LENGTH = struct.Struct("!I")
@@ -56,7 +56,7 @@ def encode_state(state: JobStatus) -> list[Any]:
     return [type(state).__name__, payload]
 
 
-def encode_chunks(chunks: list[OutputChunk]) -> list[Any]:
+def encode_chunks(chunks: list[JobOutputChunk]) -> list[Any]:
     """Convert output chunks to JSON-compatible data, using base64 because they may be binary."""
     return [(chunk.stream, b64encode(chunk.data).decode(), chunk.missing_bytes) for chunk in chunks]
 

@@ -22,8 +22,8 @@ from pydantic import NonNegativeInt, TypeAdapter
 
 from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
+from warrener.core.doctor_findings import DoctorFinding
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
-from warrener.core.findings import Finding
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import (
     MAX_JOB_FILES,
@@ -34,14 +34,14 @@ from warrener.fs.job_files import (
     collect_inputs,
     validate_remote_files,
 )
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import DiskFullError
 from warrener.targets.provider import CrossSiteStager
-from warrener_plugins.hpc.remote.channel import translate_protocol_errors
 from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
+from warrener_plugins.hpc.remote.rpc_channel import translate_protocol_errors
 from warrener_plugins.hpc.remote.site_client import (
     MAX_CONCURRENT_CHUNKS,
     CrossSiteJob,
@@ -80,7 +80,7 @@ class SshCrossSiteStager(CrossSiteStager):
     def site_names(self) -> Collection[str]:
         return self._sites.keys()
 
-    async def check(self) -> Sequence[Finding]:
+    async def check(self) -> Sequence[DoctorFinding]:
         return await asyncio.gather(*(site.check(self._site) for site in self._sites.values()))
 
     async def recover(self, active: Collection[AttemptRef]) -> None:

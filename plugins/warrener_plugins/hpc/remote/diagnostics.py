@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from warrener.targets.failover import FailoverLeaseDirectory
-from warrener.targets.host import CommandResult, HostDiagnostics, inspect_host
-from warrener_plugins.hpc.batch.base import BatchCommand
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener.targets.host_checks import HostCommandResult, HostDiagnostics, inspect_host
+from warrener_plugins.hpc.batch.base import BatchSystemCommand
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
 
@@ -27,9 +27,9 @@ class HostInspector:
     async def inspect_host(self) -> HostDiagnostics:
         return inspect_host(self._root)
 
-    async def run(self, argv: Sequence[str], timeout_s: float) -> CommandResult:
+    async def run(self, argv: Sequence[str], timeout_s: float) -> HostCommandResult:
         """Run a command in the same way as the batch system's commands are run."""
-        return await LocalCommandRunner().run(BatchCommand(argv, lambda result: result, timeout_s=timeout_s))
+        return await LocalBatchCommandRunner().run(BatchSystemCommand(argv, lambda result: result, timeout_s=timeout_s))
 
     async def read_active_record(self, worker: str) -> Any:
         """Return the record that says which of the worker processes with this name currently monitors the jobs."""

@@ -23,7 +23,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from warrener.core.sizes import format_binary_size
-from warrener.fs.cache import evict_files, get_accounted_bytes, get_reclaimable_bytes
+from warrener.fs.cache_eviction import evict_files, get_accounted_bytes, get_reclaimable_bytes
 from warrener.fs.job_files import (
     JobFile,
     collect_files,
@@ -33,8 +33,8 @@ from warrener.fs.job_files import (
     is_disk_full,
     open_parent,
 )
-from warrener.fs.removal import empty_trash, move_to_trash
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file
+from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets.base import DiskFullError
 
 DEFAULT_CACHE_BYTES: Final = 10 * 10**9
@@ -45,7 +45,7 @@ _WRITE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK |
 class JobFileCache:
     """A cache of job input and output files on a remote host, keyed by SHA-256 digest, as one worker uses it.
 
-    All methods block on disk I/O, and raise errors like `RemoteFileStore`.
+    All methods block on disk I/O, and raise errors like `TargetFileStore`.
     """
 
     def __init__(self, cache: Path, worker: str, max_bytes: int) -> None:

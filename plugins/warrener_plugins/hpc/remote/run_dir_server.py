@@ -37,7 +37,7 @@ from warrener.fs.job_files import (
     set_mode,
 )
 from warrener.fs.safe_io import open_directory, open_regular_file, read_regular_file
-from warrener.fs.site import SITE_ID_FILE, SiteLayout
+from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.work_directory import AttemptWorkDirectory, build_superseded_error
 from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote import codec
@@ -49,10 +49,10 @@ _WRITE_FLAGS: Final = os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 def main(options: dict[str, Any]) -> None:
     """Serve requests on the standard streams."""
-    serve_rpc(RunDirectoryHandler(SiteLayout(options["site"], Path(options["root"]))))
+    serve_rpc(RunDirectoryRpcHandler(SiteLayout(options["site"], Path(options["root"]))))
 
 
-class RunDirectoryHandler:
+class RunDirectoryRpcHandler:
     """Serves a site's run directories to jobs that run at other sites. Each public method is one RPC method."""
 
     def __init__(self, site: SiteLayout) -> None:

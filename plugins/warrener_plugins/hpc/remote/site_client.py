@@ -23,15 +23,15 @@ import structlog
 
 from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
+from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, WarrenerError
-from warrener.core.findings import Finding, fault, ok
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import open_parent
 from warrener.fs.safe_io import open_for_append, read_regular_file
-from warrener.fs.site import SITE_ID_FILE, SiteLayout
+from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.hpc.remote import run_dir_server
-from warrener_plugins.hpc.remote.channel import ProtocolError, RpcChannel
+from warrener_plugins.hpc.remote.rpc_channel import ProtocolError, RpcChannel
 from warrener_plugins.hpc.remote.ssh import build_url_connector
 
 log = structlog.get_logger(__name__)
@@ -82,7 +82,7 @@ class RemoteSiteClient:
     async def close(self) -> None:
         await self._pool.close()
 
-    async def check(self, own_site: SiteLayout) -> Finding:
+    async def check(self, own_site: SiteLayout) -> DoctorFinding:
         """Check that the URL leads to a site directory, and that it is not the worker's own."""
         subject, remedy = f"site {self.name}", "see WARRENER_OTHER_SITES in docs/operating/sites.md"
         try:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
 from warrener.ssh.connections import SshConnectionPool, SshHost
 from warrener_plugins.hpc.remote.bootstrap import BOOTSTRAP_SCRIPT
-from warrener_plugins.hpc.remote.channel import ChannelFactory, RpcChannel
+from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RpcChannel
 
 _COMMAND = '-I -u -c "import sys; exec(sys.stdin.buffer.read(int(sys.stdin.buffer.readline())))"'
 """The Python arguments. They avoid every character that any login shell would interpret inside the quotes."""

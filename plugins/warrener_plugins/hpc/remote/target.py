@@ -31,15 +31,15 @@ from warrener.targets.base import (
     JobFinished,
     JobHandle,
     JobLost,
+    JobOutputChunk,
     JobOutputReader,
     JobPostponed,
     JobStatus,
     JobStatusUnknown,
-    OutputChunk,
     TargetUnreachable,
 )
 from warrener_plugins.hpc.remote import codec
-from warrener_plugins.hpc.remote.channel import ChannelFactory, ProtocolError, RpcChannel, translate_protocol_errors
+from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, ProtocolError, RpcChannel, translate_protocol_errors
 
 log = structlog.get_logger(__name__)
 
@@ -65,7 +65,7 @@ _MAX_PROGRESS_CHARS = 4_000
 class RemoteTarget:
     """Runs jobs on another host, by forwarding every call to a helper process there.
 
-    It implements `Target`, `RemoteFileStore` and `FailoverStore`.
+    It implements `Target`, `TargetFileStore` and `FailoverStore`.
     """
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:
@@ -245,10 +245,10 @@ class RemoteOutputReader:
         self._call, self._ref, self._loop = call, ref, loop
         self._position: list[Any] | None = None
 
-    def read(self, max_bytes: int) -> Sequence[OutputChunk]:
+    def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:
         chunks, self._position = self._call_blocking("read", position=self._position, max_bytes=max_bytes)
         return [
-            OutputChunk("stderr" if stream == "stderr" else "stdout", b64decode(data)[:max_bytes], int(missing))
+            JobOutputChunk("stderr" if stream == "stderr" else "stdout", b64decode(data)[:max_bytes], int(missing))
             for stream, data, missing in chunks
         ]
 

@@ -15,12 +15,12 @@ from typing import Any
 from warrener.fs.job_files import JobFile
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.failover import FailoverLeaseDirectory
-from warrener.targets.host import get_base_env
+from warrener.targets.host_checks import get_base_env
 from warrener.targets.local import LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
-from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
-from warrener_plugins.hpc.batch.submitter import BatchTimeouts
+from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
@@ -31,7 +31,7 @@ _PAGE_CHARACTERS = 4 * 1024 * 1024
 
 def main(options: dict[str, Any]) -> None:
     """Serve requests on the standard streams. `options` specifies the directory and, optionally, the batch system."""
-    root, timeouts = Path(options["root"]), BatchTimeouts(**options["timeouts"])
+    root, timeouts = Path(options["root"]), BatchSystemTimings(**options["timeouts"])
     lease_dir = FailoverLeaseDirectory(root / "failover" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
     if options["batch_system"]:
@@ -39,7 +39,7 @@ def main(options: dict[str, Any]) -> None:
         target = BatchTarget(
             root / "attempts",
             system,
-            LocalCommandRunner(options["env"]),
+            LocalBatchCommandRunner(options["env"]),
             timeouts,
             options["stop_poll_interval_s"],
             lease_dir=lease_dir,
@@ -47,10 +47,10 @@ def main(options: dict[str, Any]) -> None:
     else:
         target = LocalTarget(root / "attempts", lease_dir=lease_dir)
     files = JobFileCache(root / "inputs", options["worker"], options.get("cache_bytes", DEFAULT_CACHE_BYTES))
-    serve_rpc(_TargetHandler(target, lease_dir, files))
+    serve_rpc(_TargetRpcHandler(target, lease_dir, files))
 
 
-class _TargetHandler:
+class _TargetRpcHandler:
     """Starts, polls and stops jobs on this host for a remote worker. Each public method is one RPC method."""
 
     def __init__(

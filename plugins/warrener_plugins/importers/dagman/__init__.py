@@ -2,9 +2,9 @@
 
 models.py              splits a DAG file into statements, and models the parsed file
 parser.py              parses DAG commands, and follows includes, splices and sub-DAGs
-graph.py               flattens splices into one graph, and handles rescue files
+flattening.py          flattens splices into one graph, and handles rescue files
 submit_description.py  parses submit descriptions, including macros and conditionals
-jobs.py                builds the shell commands for a node, its scripts and its sub-DAG
+job_commands.py        builds the shell commands for a node, its scripts and its sub-DAG
 translator.py          builds the workflow definition
 importer.py            the `Importer` plug-in
 """

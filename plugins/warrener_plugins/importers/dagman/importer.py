@@ -7,7 +7,7 @@ from pathlib import Path
 from warrener.core.errors import InvalidRequestError
 from warrener.core.task_states import TaskState
 from warrener_plugins.importers.base import Importer, ImportRequest, build_task_names
-from warrener_plugins.importers.dagman.graph import format_rescue_file
+from warrener_plugins.importers.dagman.flattening import format_rescue_file
 from warrener_plugins.importers.dagman.translator import DagImportResult, import_dag
 from warrener_services.cli.options import open_client
 

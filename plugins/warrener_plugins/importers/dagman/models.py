@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple, TypeVar
 
-from warrener.core.validation import format_name
-from warrener.fs.confined import SourceLocation
+from warrener.core.validation_messages import format_name
+from warrener.fs.confined_reader import SourceLocation
 from warrener_plugins.importers.base import ImportReport
 
 DescriptionBlock = tuple[tuple[SourceLocation, str], ...]
@@ -29,7 +29,7 @@ _ASSIGNMENT_PATTERN = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Statement:
+class DagFileStatement:
     """One DAG command. `command` is its name in upper case with `-` replaced by `_`, and `text` is the rest."""
 
     line: SourceLocation
@@ -91,7 +91,7 @@ def join_continued_lines(lines: Iterator[tuple[SourceLocation, str]]) -> Iterato
             yield line, joined_text
 
 
-def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[Statement]:
+def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[DagFileStatement]:
     """Yield the statements of a DAG file. An unterminated inline description is reported as a problem."""
     lines = enumerate_lines(text, file)
     for line, statement_text in join_continued_lines(lines):
@@ -106,7 +106,7 @@ def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[Sta
                 report.add_problem(line, f"the inline submit description is not closed: a line with {end} is missing")
                 return
             rest = f"{before} {after}"
-        yield Statement(line, command, rest, block)
+        yield DagFileStatement(line, command, rest, block)
 
 
 def _find_block_terminator(rest: str) -> tuple[str, str] | None:
@@ -138,7 +138,7 @@ ALL_NODES = "ALL_NODES"
 _UNKNOWN_LOCATION = SourceLocation("", 1)
 
 
-class NodeType(StrEnum):
+class DagNodeType(StrEnum):
     """The types of DAG nodes."""
 
     JOB = "JOB"
@@ -147,28 +147,28 @@ class NodeType(StrEnum):
     JOIN = "JOIN"  # Not a DAGMan type: the importer inserts it between many parents and many children.
 
 
-class NodeScript(NamedTuple):
+class DagNodeScript(NamedTuple):
     """A PRE or POST script. `defer` holds the exit code that restarts the script, and the delay in seconds."""
 
     command: str
     defer: tuple[int, int] | None
 
 
-class RetryRule(NamedTuple):
+class DagRetryRule(NamedTuple):
     """The arguments of a command such as `RETRY node 3 UNLESS-EXIT 2`."""
 
     times: int
     unless_exit: int | None
 
 
-class AbortRule(NamedTuple):
+class DagAbortRule(NamedTuple):
     """The arguments of a command such as `ABORT-DAG-ON node 3 RETURN 1`."""
 
     exit: int
     return_code: int | None
 
 
-class NodeVariable(NamedTuple):
+class DagNodeVariable(NamedTuple):
     """A variable set by VARS. An appended variable overrides the value in the submit description."""
 
     value: str
@@ -180,18 +180,18 @@ class DagNode:
     """A node as declared in the DAG file. `source` is a submit description or DAG file, relative to `directory`."""
 
     name: str
-    node_type: NodeType
+    node_type: DagNodeType
     line: SourceLocation
     source: str
     block: DescriptionBlock | None = None
     directory: str = ""
     noop: bool = False
     done: bool = False
-    dag: Dag | None = None
+    dag: ParsedDagFile | None = None
     """The DAG of a SUBDAG node, or None if its file does not exist."""
 
 
-class NodeOption(NamedTuple):
+class DagNodeOption(NamedTuple):
     """The value that a DAG command such as RETRY sets for one node or for ALL_NODES.
 
     If both set it, the one with the higher `sequence`, which came later, takes precedence.
@@ -213,22 +213,22 @@ class DagEdge:
 
 
 @dataclass(slots=True)
-class Splice:
+class DagSplice:
     """A DAG whose nodes are included in another DAG by a SPLICE command."""
 
     line: SourceLocation
-    dag: Dag
+    dag: ParsedDagFile
 
 
 @dataclass(slots=True)
-class Dag:
+class ParsedDagFile:
     """A parsed DAG file. Its nodes run in `directory`, which is relative to the import directory."""
 
     file: str
     directory: str = ""
     location: SourceLocation = _UNKNOWN_LOCATION
     nodes: dict[str, DagNode] = field(default_factory=dict)
-    splices: dict[str, Splice] = field(default_factory=dict)
+    splices: dict[str, DagSplice] = field(default_factory=dict)
     descriptions: dict[str, DescriptionBlock] = field(default_factory=dict)
     edges: list[DagEdge] = field(default_factory=list)
     connections: list[tuple[SourceLocation, str, str]] = field(default_factory=list)
@@ -238,14 +238,16 @@ class Dag:
     """The MAXJOBS limits, by category."""
     unsupported_nodes: dict[str, str] = field(default_factory=dict)
     """Maps the name of each unsupported node to the command that declares it."""
-    node_options: dict[str, dict[str, NodeOption]] = field(default_factory=dict)
+    node_options: dict[str, dict[str, DagNodeOption]] = field(default_factory=dict)
     """The options by node name (or ALL_NODES), and then by command. A variable has the key `VARS name`."""
 
     def get_option(self, node: DagNode, key: str, value_type: type[T]) -> tuple[SourceLocation, T] | None:
         """Return the line and value of the last setting of an option, either for this node or for ALL_NODES."""
         node_option = self.node_options.get(node.name, {}).get(key)
         global_option = (
-            self.node_options.get(ALL_NODES, {}).get(key) if node.node_type in (NodeType.JOB, NodeType.SUBDAG) else None
+            self.node_options.get(ALL_NODES, {}).get(key)
+            if node.node_type in (DagNodeType.JOB, DagNodeType.SUBDAG)
+            else None
         )
         last = (
             global_option
@@ -254,9 +256,9 @@ class Dag:
         )
         return (last.line, last.value) if last and isinstance(last.value, value_type) else None
 
-    def get_variable(self, node: DagNode, name: str) -> NodeVariable | None:
+    def get_variable(self, node: DagNode, name: str) -> DagNodeVariable | None:
         """Return the variable that a VARS line sets for a node, or None. `name` must be in lower case."""
-        option = self.get_option(node, f"VARS {name}", NodeVariable)
+        option = self.get_option(node, f"VARS {name}", DagNodeVariable)
         return option[1] if option else None
 
 

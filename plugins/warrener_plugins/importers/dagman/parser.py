@@ -8,23 +8,23 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from warrener.core.validation import format_name
-from warrener.fs.confined import ConfinedDirectory, MissingFileError, SourceLocation, UnreadableFileError
+from warrener.core.validation_messages import format_name
+from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
 from warrener.workflow.planning.graph import format_cycle
-from warrener_plugins.importers.base import ImportReport, ImportStatus
+from warrener_plugins.importers.base import ImportReport, LineImportStatus
 from warrener_plugins.importers.dagman.models import (
     ALL_NODES,
-    AbortRule,
-    Dag,
+    DagAbortRule,
     DagEdge,
+    DagFileStatement,
     DagNode,
-    NodeOption,
-    NodeScript,
-    NodeType,
-    NodeVariable,
-    RetryRule,
-    Splice,
-    Statement,
+    DagNodeOption,
+    DagNodeScript,
+    DagNodeType,
+    DagNodeVariable,
+    DagRetryRule,
+    DagSplice,
+    ParsedDagFile,
     join_path,
     parse_assignments,
     parse_statements,
@@ -70,7 +70,7 @@ def _parse_int(token: str, minimum: int = -_MAX_INT, maximum: int = _MAX_INT) ->
     return number
 
 
-def _split_arguments(statement: Statement, usage: str, minimum: int, maximum: int | None = None) -> list[str]:
+def _split_arguments(statement: DagFileStatement, usage: str, minimum: int, maximum: int | None = None) -> list[str]:
     """Return the tokens of a statement. Raise `ValueError` with the usage if their number is wrong."""
     tokens = statement.split_tokens()
     if not minimum <= len(tokens) <= (maximum or minimum):
@@ -90,10 +90,10 @@ def _parse_option(tokens: list[str], name: str, usage: str) -> int | None:
 # ── Nodes ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def parse_node(statement: Statement, directory: str) -> DagNode:
+def parse_node(statement: DagFileStatement, directory: str) -> DagNode:
     """Parse `JOB name file [DIR directory] [NOOP] [DONE]`, or the similar FINAL and SUBDAG commands."""
-    tokens, node_type = statement.split_tokens(), NodeType(statement.command)
-    if node_type is NodeType.SUBDAG:
+    tokens, node_type = statement.split_tokens(), DagNodeType(statement.command)
+    if node_type is DagNodeType.SUBDAG:
         if not tokens or tokens[0].upper() != "EXTERNAL":
             raise ValueError("expected SUBDAG EXTERNAL NAME FILE")
         tokens = tokens[1:]
@@ -101,7 +101,7 @@ def parse_node(statement: Statement, directory: str) -> DagNode:
         tokens = [*tokens[:1], "", *tokens[1:]]
     if len(tokens) < 2:  # noqa: PLR2004 - the name and the file
         raise ValueError(
-            f"expected a node name and a {'DAG' if node_type is NodeType.SUBDAG else 'submit description'} file"
+            f"expected a node name and a {'DAG' if node_type is DagNodeType.SUBDAG else 'submit description'} file"
         )
     node = DagNode(tokens[0], node_type, statement.line, tokens[1], statement.block, directory)
     rest = iter(tokens[2:])
@@ -117,7 +117,7 @@ def parse_node(statement: Statement, directory: str) -> DagNode:
     return node
 
 
-def parse_splice(statement: Statement, directory: str) -> tuple[str, str, str]:
+def parse_splice(statement: DagFileStatement, directory: str) -> tuple[str, str, str]:
     """Parse `SPLICE name file [DIR directory]`. Return the name, the file and the working directory of its nodes."""
     usage = "SPLICE NAME FILE [DIR DIRECTORY]"
     tokens = _split_arguments(statement, usage, 2, 4)
@@ -131,50 +131,56 @@ def parse_splice(statement: Statement, directory: str) -> tuple[str, str, str]:
 # ── Node options ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _set_node_options(dag: Dag, statement: Statement, sequence: int, node: str, **options: object) -> None:
+def _set_node_options(
+    dag: ParsedDagFile, statement: DagFileStatement, sequence: int, node: str, **options: object
+) -> None:
     name = ALL_NODES if node.upper() == ALL_NODES else node
     for key, value in options.items():
-        dag.node_options.setdefault(name, {})[key] = NodeOption(sequence, statement.line, value)
+        dag.node_options.setdefault(name, {})[key] = DagNodeOption(sequence, statement.line, value)
 
 
-def _parse_retry(dag: Dag, statement: Statement, sequence: int) -> None:
+def _parse_retry(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
     usage = "RETRY NODE NUMBER [UNLESS-EXIT CODE]"
     node, count, *rest = _split_arguments(statement, usage, 2, 4)
     _set_node_options(
-        dag, statement, sequence, node, RETRY=RetryRule(_parse_int(count, 0), _parse_option(rest, "UNLESS-EXIT", usage))
+        dag,
+        statement,
+        sequence,
+        node,
+        RETRY=DagRetryRule(_parse_int(count, 0), _parse_option(rest, "UNLESS-EXIT", usage)),
     )
 
 
-def _parse_abort(dag: Dag, statement: Statement, sequence: int) -> None:
+def _parse_abort(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
     usage = "ABORT-DAG-ON NODE CODE [RETURN CODE]"
     node, code, *rest = _split_arguments(statement, usage, 2, 4)
     returns = _parse_option(rest, "RETURN", usage)
-    _set_node_options(dag, statement, sequence, node, ABORT=AbortRule(_parse_int(code), returns))
+    _set_node_options(dag, statement, sequence, node, ABORT=DagAbortRule(_parse_int(code), returns))
 
 
 def _build_int_parser(
     command: str, minimum: int = -_MAX_INT, maximum: int = _MAX_INT
-) -> Callable[[Dag, Statement, int], None]:
-    def parse(dag: Dag, statement: Statement, sequence: int) -> None:
+) -> Callable[[ParsedDagFile, DagFileStatement, int], None]:
+    def parse(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
         node, number = _split_arguments(statement, f"{command} NODE NUMBER", 2)
         _set_node_options(dag, statement, sequence, node, **{command: _parse_int(number, minimum, maximum)})
 
     return parse
 
 
-def _parse_category(dag: Dag, statement: Statement, sequence: int) -> None:
+def _parse_category(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
     node, name = _split_arguments(statement, "CATEGORY NODE NAME", 2)
     _set_node_options(dag, statement, sequence, node, CATEGORY=name)
 
 
-def _parse_done(dag: Dag, statement: Statement, sequence: int) -> None:
+def _parse_done(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
     (node,) = _split_arguments(statement, "DONE NODE", 1)
     if node.upper() == ALL_NODES:
         raise ValueError(f"DAGMan does not accept {ALL_NODES} here; write one line for each node that is done")
     _set_node_options(dag, statement, sequence, node, DONE=True)
 
 
-def record_node_reference(dag: Dag, statement: Statement, sequence: int) -> None:
+def record_node_reference(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
     """Record the node that an ignored command refers to, so that an unknown node is still reported."""
     node, _ = split_first_token(statement.text)
     if not node:
@@ -182,7 +188,7 @@ def record_node_reference(dag: Dag, statement: Statement, sequence: int) -> None
     _set_node_options(dag, statement, sequence, statement.split_tokens()[0], **{statement.command: None})
 
 
-def _parse_vars(dag: Dag, statement: Statement, sequence: int) -> str | None:
+def _parse_vars(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> str | None:
     node, rest = split_first_token(statement.text)
     mode, remainder = split_first_token(rest)
     appended = mode.upper() == "APPEND"
@@ -192,12 +198,12 @@ def _parse_vars(dag: Dag, statement: Statement, sequence: int) -> str | None:
     for name, value in found:
         if name.lower().startswith("queue"):
             raise ValueError(f"'{format_name(name)}': a variable name must not begin with queue")
-        _set_node_options(dag, statement, sequence, node, **{f"VARS {name.lower()}": NodeVariable(value, appended)})
+        _set_node_options(dag, statement, sequence, node, **{f"VARS {name.lower()}": DagNodeVariable(value, appended)})
     attributes = [format_name(name) for name, _ in found if name.lower().startswith(("+", "my."))]
     return f"{attributes[0]} is an HTCondor job attribute" if attributes else None
 
 
-def _parse_script(dag: Dag, statement: Statement, sequence: int) -> None:
+def _parse_script(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
     """Parse `SCRIPT [DEFER code seconds] [DEBUG file stream] PRE|POST|HOLD node command`."""
     defer, rest = None, statement.text
     while True:
@@ -213,13 +219,13 @@ def _parse_script(dag: Dag, statement: Statement, sequence: int) -> None:
     node, command = split_first_token(rest)
     if not command:
         raise ValueError(f"the command for the node '{format_name(node)}' is missing")
-    _set_node_options(dag, statement, sequence, node, **{token.upper(): NodeScript(command, defer)})
+    _set_node_options(dag, statement, sequence, node, **{token.upper(): DagNodeScript(command, defer)})
 
 
 # ── DAG-level commands ──────────────────────────────────────────────────────────────────────────────────────
 
 
-def _parse_edge(dag: Dag, statement: Statement, _: int) -> None:
+def _parse_edge(dag: ParsedDagFile, statement: DagFileStatement, _: int) -> None:
     tokens = statement.split_tokens()
     weak = statement.command == "WEAK"
     if weak and (not tokens or tokens.pop(0).upper() != "PARENT"):
@@ -230,22 +236,22 @@ def _parse_edge(dag: Dag, statement: Statement, _: int) -> None:
     dag.edges.append(DagEdge(statement.line, tokens[:child_index], tokens[child_index + 1 :], weak))
 
 
-def _parse_max_jobs(dag: Dag, statement: Statement, _: int) -> None:
+def _parse_max_jobs(dag: ParsedDagFile, statement: DagFileStatement, _: int) -> None:
     name, number = _split_arguments(statement, "MAXJOBS CATEGORY NUMBER", 2)
     dag.limits[name] = (statement.line, _parse_int(number, 0))
 
 
-def _parse_connect(dag: Dag, statement: Statement, _: int) -> None:
+def _parse_connect(dag: ParsedDagFile, statement: DagFileStatement, _: int) -> None:
     first, second = _split_arguments(statement, "CONNECT SPLICE SPLICE", 2)
     dag.connections.append((statement.line, first, second))
 
 
-def _parse_pin(dag: Dag, statement: Statement, _: int) -> None:
+def _parse_pin(dag: ParsedDagFile, statement: DagFileStatement, _: int) -> None:
     node, number = _split_arguments(statement, f"{statement.command} NODE NUMBER", 2)
     dag.pins[statement.command].setdefault(_parse_int(number, 1), {})[node] = statement.line
 
 
-def _parse_inline_description(dag: Dag, statement: Statement, _: int) -> None:
+def _parse_inline_description(dag: ParsedDagFile, statement: DagFileStatement, _: int) -> None:
     if statement.block is None:
         raise ValueError(
             "expected SUBMIT-DESCRIPTION NAME {, followed by the description on separate lines and a closing }"
@@ -253,7 +259,7 @@ def _parse_inline_description(dag: Dag, statement: Statement, _: int) -> None:
     dag.descriptions[_split_arguments(statement, "SUBMIT-DESCRIPTION NAME {", 1)[0]] = statement.block
 
 
-COMMAND_PARSERS: dict[str, Callable[[Dag, Statement, int], str | None]] = {
+COMMAND_PARSERS: dict[str, Callable[[ParsedDagFile, DagFileStatement, int], str | None]] = {
     "PARENT": _parse_edge,
     "WEAK": _parse_edge,
     "CONNECT": _parse_connect,
@@ -282,16 +288,16 @@ MAX_DAGS = 10_000
 class DagParser:
     """Parses the DAG files of one import. Each file is parsed once per working directory."""
 
-    def __init__(self, directory: ConfinedDirectory, report: ImportReport) -> None:
+    def __init__(self, directory: ConfinedFileReader, report: ImportReport) -> None:
         self._directory = directory
         self._report = report
-        self._cache: dict[tuple[str, str], Dag] = {}
+        self._cache: dict[tuple[str, str], ParsedDagFile] = {}
         self._include_stack: list[str] = []
         """The files that are currently being parsed. Each file is referenced by the previous one."""
         self._sequence = 0
         self._file_count = 0
 
-    def parse(self, file: str, referrer: SourceLocation, work_dir: str = "") -> Dag | None:
+    def parse(self, file: str, referrer: SourceLocation, work_dir: str = "") -> ParsedDagFile | None:
         """Parse a DAG file whose nodes run in `work_dir`. Return None if the file does not exist.
 
         Errors are added to the report, either at the `referrer` line or at the offending line of the file.
@@ -300,7 +306,7 @@ class DagParser:
         if cached and file not in self._include_stack:
             return cached
         location = self._directory.get_location(file)
-        dag = Dag(file, work_dir, location)
+        dag = ParsedDagFile(file, work_dir, location)
         if not self._parse_file(dag, file, referrer):
             return None
         self._cache.setdefault((file, work_dir), dag)
@@ -309,7 +315,7 @@ class DagParser:
                 self._parse_nested_dags(dag)
         return dag
 
-    def _parse_file(self, dag: Dag, file: str, referrer: SourceLocation) -> bool:
+    def _parse_file(self, dag: ParsedDagFile, file: str, referrer: SourceLocation) -> bool:
         """Add the statements of a file to a DAG. Return False if the file does not exist."""
         if file in self._include_stack:
             cycle = format_cycle(
@@ -344,7 +350,7 @@ class DagParser:
         finally:
             self._include_stack.pop()
 
-    def _handle_statement(self, dag: Dag, statement: Statement) -> None:
+    def _handle_statement(self, dag: ParsedDagFile, statement: DagFileStatement) -> None:
         line, command = statement.line, statement.command
         try:
             if command == "INCLUDE":
@@ -357,7 +363,7 @@ class DagParser:
             elif command in COMMAND_PARSERS:
                 self._sequence += 1
                 if reason := COMMAND_PARSERS[command](dag, statement, self._sequence):
-                    self._report.set_status(line, ImportStatus.IGNORED, reason)
+                    self._report.set_status(line, LineImportStatus.IGNORED, reason)
             elif command in IGNORED_COMMANDS or command in UNSUPPORTED_COMMANDS:
                 self._ignore(dag, statement)
             elif command == "REJECT":
@@ -380,13 +386,13 @@ class DagParser:
         except ValueError as error:
             self._report.add_problem(line, f"{format_name(command)}: {error}")
 
-    def _ignore(self, dag: Dag, statement: Statement) -> None:
+    def _ignore(self, dag: ParsedDagFile, statement: DagFileStatement) -> None:
         """Record the status of a command that is not translated. The node names in it are still validated."""
         command = statement.command
         if command in IGNORED_COMMANDS:
-            self._report.set_status(statement.line, ImportStatus.IGNORED, IGNORED_COMMANDS[command])
+            self._report.set_status(statement.line, LineImportStatus.IGNORED, IGNORED_COMMANDS[command])
         else:
-            self._report.set_status(statement.line, ImportStatus.UNSUPPORTED, UNSUPPORTED_COMMANDS[command])
+            self._report.set_status(statement.line, LineImportStatus.UNSUPPORTED, UNSUPPORTED_COMMANDS[command])
         if command in UNSUPPORTED_NODE_COMMANDS:
             name = next(iter(statement.split_tokens()), "")
             self._validate_name(dag, name)
@@ -394,25 +400,29 @@ class DagParser:
         elif command in NODE_REFERENCE_COMMANDS:
             record_node_reference(dag, statement, self._sequence)
 
-    def _include(self, dag: Dag, statement: Statement) -> None:
+    def _include(self, dag: ParsedDagFile, statement: DagFileStatement) -> None:
         tokens = statement.split_tokens()
         if len(tokens) != 1:
             raise ValueError("expected the name of one file")
         if not self._parse_file(dag, join_path(dag.directory, tokens[0]), statement.line):
             raise ValueError(f"there is no file '{format_name(tokens[0])}'")
 
-    def _add_node(self, dag: Dag, node: DagNode) -> None:
+    def _add_node(self, dag: ParsedDagFile, node: DagNode) -> None:
         self._validate_name(dag, node.name)
-        if node.node_type is NodeType.FINAL and any(other.node_type is NodeType.FINAL for other in dag.nodes.values()):
+        if node.node_type is DagNodeType.FINAL and any(
+            other.node_type is DagNodeType.FINAL for other in dag.nodes.values()
+        ):
             raise ValueError("a DAG can have only one FINAL node")
         dag.nodes[node.name] = node
 
-    def _add_splice(self, dag: Dag, line: SourceLocation, splice: tuple[str, str, str]) -> None:
+    def _add_splice(self, dag: ParsedDagFile, line: SourceLocation, splice: tuple[str, str, str]) -> None:
         name, file, directory = splice
         self._validate_name(dag, name)
-        dag.splices[name] = Splice(line, Dag(file, directory))  # A placeholder until the current file has been parsed.
+        dag.splices[name] = DagSplice(
+            line, ParsedDagFile(file, directory)
+        )  # A placeholder until the current file has been parsed.
 
-    def _validate_name(self, dag: Dag, name: str) -> None:
+    def _validate_name(self, dag: ParsedDagFile, name: str) -> None:
         if name.upper() in ("", ALL_NODES, "PARENT", "CHILD"):
             raise ValueError(f"'{format_name(name)}' is a DAGMan keyword and cannot be used as a name")
         if "+" in name:
@@ -425,7 +435,7 @@ class DagParser:
         if name in dag.unsupported_nodes:
             raise ValueError(f"the name '{format_name(name)}' is already used by a {dag.unsupported_nodes[name]} node")
 
-    def _parse_nested_dags(self, dag: Dag) -> None:
+    def _parse_nested_dags(self, dag: ParsedDagFile) -> None:
         """Parse the splices and sub-DAGs of a DAG."""
         for name, splice in dag.splices.items():
             found = self.parse(splice.dag.file, splice.line, splice.dag.directory)
@@ -435,5 +445,5 @@ class DagParser:
             else:
                 splice.dag = found
         for node in dag.nodes.values():
-            if node.node_type is NodeType.SUBDAG and not node.noop and not node.done:
+            if node.node_type is DagNodeType.SUBDAG and not node.noop and not node.done:
                 node.dag = self.parse(join_path(node.directory, node.source), node.line, node.directory)

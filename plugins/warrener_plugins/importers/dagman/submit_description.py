@@ -14,9 +14,9 @@ import shlex
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from warrener.core.validation import format_name
-from warrener.fs.confined import SourceLocation
-from warrener_plugins.importers.base import ImportReport, ImportStatus, escape_template_braces
+from warrener.core.validation_messages import format_name
+from warrener.fs.confined_reader import SourceLocation
+from warrener_plugins.importers.base import ImportReport, LineImportStatus, escape_template_braces
 from warrener_plugins.importers.dagman.models import join_continued_lines, split_first_token
 
 MAX_VALUE_LENGTH = 64 * 1024
@@ -139,7 +139,7 @@ CONDITIONAL_KEYWORDS = ("if", "elif", "else", "endif")
 _BOOLEANS = {"true": True, "yes": True, "false": False, "no": False}
 
 
-class ConditionalStack:
+class IfElseBlockTracker:
     """Tracks nested conditionals to determine which lines of a submit description are active."""
 
     def __init__(self) -> None:
@@ -208,32 +208,32 @@ _IGNORED_COMMANDS = {
 _NO_HOLD_REASON = "jobs are never put on hold; a failed job is retried according to RETRY"
 _UNSUPPORTED_COMMANDS = {
     "transfer_input_files": (
-        ImportStatus.PARTIAL,
+        LineImportStatus.PARTIAL,
         "the files are not copied; the job runs in the DAG's directory",
     ),
     "getenv": (
-        ImportStatus.PARTIAL,
+        LineImportStatus.PARTIAL,
         "a job inherits only PATH, HOME, LANG and TMPDIR; set other variables in environment",
     ),
-    "requirements": (ImportStatus.UNSUPPORTED, "the job runs on any worker"),
-    "rank": (ImportStatus.UNSUPPORTED, "workers are not ranked"),
-    "concurrency_limits": (ImportStatus.UNSUPPORTED, "the limit is not enforced"),
-    "max_retries": (ImportStatus.UNSUPPORTED, "use RETRY in the DAG file instead"),
-    "container_image": (ImportStatus.UNSUPPORTED, "the job runs without a container"),
-    "docker_image": (ImportStatus.UNSUPPORTED, "the job runs without a container"),
-    "hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
-    "on_exit_hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
-    "periodic_hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
-    "periodic_release": (ImportStatus.IGNORED, _NO_HOLD_REASON),
-    "on_exit_remove": (ImportStatus.UNSUPPORTED, "only the exit code determines whether the job succeeded"),
-    "periodic_remove": (ImportStatus.UNSUPPORTED, "set timeout on the task instead"),
-    "success_exit_code": (ImportStatus.UNSUPPORTED, "only exit code 0 counts as success"),
+    "requirements": (LineImportStatus.UNSUPPORTED, "the job runs on any worker"),
+    "rank": (LineImportStatus.UNSUPPORTED, "workers are not ranked"),
+    "concurrency_limits": (LineImportStatus.UNSUPPORTED, "the limit is not enforced"),
+    "max_retries": (LineImportStatus.UNSUPPORTED, "use RETRY in the DAG file instead"),
+    "container_image": (LineImportStatus.UNSUPPORTED, "the job runs without a container"),
+    "docker_image": (LineImportStatus.UNSUPPORTED, "the job runs without a container"),
+    "hold": (LineImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
+    "on_exit_hold": (LineImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
+    "periodic_hold": (LineImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
+    "periodic_release": (LineImportStatus.IGNORED, _NO_HOLD_REASON),
+    "on_exit_remove": (LineImportStatus.UNSUPPORTED, "only the exit code determines whether the job succeeded"),
+    "periodic_remove": (LineImportStatus.UNSUPPORTED, "set timeout on the task instead"),
+    "success_exit_code": (LineImportStatus.UNSUPPORTED, "only exit code 0 counts as success"),
 }
 """Commands that cannot be fully translated, each with its status and an explanation."""
 
 
 @dataclass(slots=True)
-class SubmitDescription:
+class CondorSubmitDescription:
     """The submit commands of one job. `values` maps each lower-case name to its source line and value."""
 
     values: dict[str, tuple[SourceLocation, str]] = field(default_factory=dict)
@@ -248,13 +248,13 @@ class SubmitDescription:
 
 def parse_submit_description(
     lines: Iterable[tuple[SourceLocation, str]], lookup: MacroLookup, report: ImportReport
-) -> SubmitDescription:
+) -> CondorSubmitDescription:
     """Parse a submit description, and record in `report` each line that cannot be fully translated.
 
     Commands after the first `queue` belong to other jobs and are not translated. `lookup` supplies the macros that are
     defined before the first line.
     """
-    description, conditionals = SubmitDescription(), ConditionalStack()
+    description, conditionals = CondorSubmitDescription(), IfElseBlockTracker()
     queued = False
 
     for line, text in join_continued_lines(iter(lines)):
@@ -266,17 +266,19 @@ def parse_submit_description(
             try:
                 conditionals.handle_keyword(keyword, rest, lambda name: description.get_macro(name, lookup))
             except ValueError as error:
-                report.set_status(line, ImportStatus.UNSUPPORTED, str(error))
+                report.set_status(line, LineImportStatus.UNSUPPORTED, str(error))
         elif not conditionals.is_active:
             continue
         elif keyword in ("include", "use") and not rest.startswith("="):
-            report.set_status(line, ImportStatus.UNSUPPORTED, f"'{keyword}' is not supported in submit descriptions")
+            report.set_status(
+                line, LineImportStatus.UNSUPPORTED, f"'{keyword}' is not supported in submit descriptions"
+            )
         elif keyword == "queue":
             _handle_queue(line, rest, report, is_repeated=queued)
             queued = True
         elif queued:
             report.set_status(
-                line, ImportStatus.UNSUPPORTED, "commands after the first queue statement are not imported"
+                line, LineImportStatus.UNSUPPORTED, "commands after the first queue statement are not imported"
             )
         else:
             _parse_assignment(description, line, text, report)
@@ -285,25 +287,27 @@ def parse_submit_description(
 
 def _handle_queue(line: SourceLocation, count: str, report: ImportReport, *, is_repeated: bool) -> None:
     if is_repeated:
-        report.set_status(line, ImportStatus.UNSUPPORTED, "only the first queue statement is imported")
+        report.set_status(line, LineImportStatus.UNSUPPORTED, "only the first queue statement is imported")
     elif count not in ("", "1"):
         report.set_status(
             line,
-            ImportStatus.UNSUPPORTED,
+            LineImportStatus.UNSUPPORTED,
             f"'queue {format_name(count)}' runs only one job; declare a node for each of the other jobs",
         )
 
 
-def _parse_assignment(description: SubmitDescription, line: SourceLocation, text: str, report: ImportReport) -> None:
+def _parse_assignment(
+    description: CondorSubmitDescription, line: SourceLocation, text: str, report: ImportReport
+) -> None:
     name, equals, value = text.partition("=")
     name = name.strip().lower()
     if not equals or not name:
         report.add_problem(line, f"expected name = value, got '{format_name(text)}'")
     elif name.startswith(("+", "my.")):
-        report.set_status(line, ImportStatus.IGNORED, "it is an HTCondor job attribute")
+        report.set_status(line, LineImportStatus.IGNORED, "it is an HTCondor job attribute")
     else:
         if name in _IGNORED_COMMANDS:
-            report.set_status(line, ImportStatus.IGNORED, _IGNORED_COMMANDS[name])
+            report.set_status(line, LineImportStatus.IGNORED, _IGNORED_COMMANDS[name])
         elif name in _UNSUPPORTED_COMMANDS and value.strip().lower() not in ("", "false", "0"):
             report.set_status(line, *_UNSUPPORTED_COMMANDS[name])
         try:  # The first definition keeps its self-references, because their value depends on the node.

@@ -12,8 +12,8 @@ from pathlib import PurePosixPath
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation import format_name
-from warrener.fs.confined import ConfinedDirectory, MissingFileError, SourceLocation, UnreadableFileError
+from warrener.core.validation_messages import format_name
+from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.workflow.spec.workflow import MAX_SUB_WORKFLOWS, MAX_WORKFLOW_BYTES
 from warrener_plugins.importers.base import (
@@ -21,18 +21,24 @@ from warrener_plugins.importers.base import (
     NOOP_JOB,
     ImportReport,
     ImportResult,
-    ImportStatus,
+    LineImportStatus,
     build_failing_job,
     build_task_names,
     format_counts,
     make_unique_name,
     sanitize_workflow_name,
 )
-from warrener_plugins.importers.dagman.graph import DagGraph, GraphNode, apply_rescue, build_graph, qualify_category
-from warrener_plugins.importers.dagman.jobs import (
+from warrener_plugins.importers.dagman.flattening import (
+    FlattenedDag,
+    FlattenedDagNode,
+    apply_rescue,
+    build_graph,
+    qualify_category,
+)
+from warrener_plugins.importers.dagman.job_commands import (
     DAG_DIR_ENV,
     FINAL_ENV,
-    JobBuilder,
+    DagNodeJobBuilder,
     build_script,
     build_sub_workflow_task,
     report_sub_dag_limits,
@@ -40,17 +46,17 @@ from warrener_plugins.importers.dagman.jobs import (
     wrap_with_scripts,
 )
 from warrener_plugins.importers.dagman.models import (
-    AbortRule,
-    Dag,
+    DagAbortRule,
+    DagNodeScript,
+    DagNodeType,
+    DagRetryRule,
     DescriptionBlock,
-    NodeScript,
-    NodeType,
-    RetryRule,
+    ParsedDagFile,
     enumerate_lines,
     join_path,
 )
 from warrener_plugins.importers.dagman.parser import DagParser
-from warrener_plugins.importers.dagman.submit_description import SubmitDescription, parse_submit_description
+from warrener_plugins.importers.dagman.submit_description import CondorSubmitDescription, parse_submit_description
 
 PRIORITY_LEVELS = 10
 
@@ -79,25 +85,25 @@ _DEFAULT_RETRY_CAUSES = ("exit", "error", "timeout", "stage", "env")
 class DagTranslator:
     """Translates a DAGMan DAG and its sub-DAGs to Warrener workflow definitions."""
 
-    directory: ConfinedDirectory
+    directory: ConfinedFileReader
     report: ImportReport
     workflows: dict[str, Json] = field(default_factory=dict)
     """The definitions of the sub-DAGs and of the wrappers for sub-DAG nodes with scripts, by name."""
     _bytes_left: int = MAX_WORKFLOW_BYTES
     _lines_left: int = 5 * MAX_IMPORT_LINES
     _names: dict[int, str] = field(default_factory=dict)
-    """The workflow name of each translated sub-DAG, keyed by the `id()` of its `Dag`."""
+    """The workflow name of each translated sub-DAG, keyed by the `id()` of its `ParsedDagFile`."""
     _lines: dict[tuple[str, int], DescriptionBlock | None] = field(default_factory=dict)
-    _descriptions: dict[tuple[str, int], SubmitDescription] = field(default_factory=dict)
+    _descriptions: dict[tuple[str, int], CondorSubmitDescription] = field(default_factory=dict)
 
-    def translate(self, graph: DagGraph) -> dict[str, Json]:
+    def translate(self, graph: FlattenedDag) -> dict[str, Json]:
         """Return the workflow definition for a graph, without the workflow name."""
-        return self._add_directory_param(_TaskBuilder(self, graph).build_definition())
+        return self._add_directory_param(_DagTaskBuilder(self, graph).build_definition())
 
-    def translate_sub_dag(self, dag: Dag) -> str:
+    def translate_sub_dag(self, dag: ParsedDagFile) -> str:
         """Translate a sub-DAG to a sub-workflow unless that is already done, and return the sub-workflow's name."""
         if id(dag) not in self._names:
-            definition = _TaskBuilder(self, build_graph(dag, self.report)).build_definition()
+            definition = _DagTaskBuilder(self, build_graph(dag, self.report)).build_definition()
             for task in definition["tasks"].values():
                 if task.get("group") not in definition.get("groups", {}):
                     # Categories are local to the sub-DAG, even if the outer DAG limits one with the same name.
@@ -126,7 +132,7 @@ class DagTranslator:
                 [f"the jobs and their arguments exceed {MAX_WORKFLOW_BYTES // 1024**2} MiB in total"]
             )
 
-    def get_description(self, graph_node: GraphNode) -> SubmitDescription | None:
+    def get_description(self, graph_node: FlattenedDagNode) -> CondorSubmitDescription | None:
         """Return the submit description of a node, or None if it has none.
 
         Each description is parsed only once, unless it contains conditionals.
@@ -162,14 +168,14 @@ class DagTranslator:
             return None
 
 
-class _TaskBuilder:
+class _DagTaskBuilder:
     """Builds a Warrener task for each node of one flattened DAGMan DAG."""
 
-    def __init__(self, translator: DagTranslator, graph: DagGraph) -> None:
+    def __init__(self, translator: DagTranslator, graph: FlattenedDag) -> None:
         self._translator, self._graph = translator, graph
         self._report = translator.report
         self._names = build_task_names(node.name for node in graph.nodes)
-        self._has_work = any(node.node.node_type is not NodeType.FINAL for node in graph.nodes)
+        self._has_work = any(node.node.node_type is not DagNodeType.FINAL for node in graph.nodes)
         """False if the FINAL node is the only node. It then becomes a normal task, as `finally` needs another task."""
         self._unsupported_nodes: set[str] = set()
         """The names of the nodes whose jobs could not be translated."""
@@ -183,40 +189,40 @@ class _TaskBuilder:
         definition: dict[str, Json] = {}
         if limits := self._build_groups():
             definition["groups"] = limits
-        final = next((node for node in self._graph.nodes if node.node.node_type is NodeType.FINAL), None)
+        final = next((node for node in self._graph.nodes if node.node.node_type is DagNodeType.FINAL), None)
         if final and self._has_work:
             definition["finally"] = [self._names[final.name]]
         return {**definition, "tasks": tasks}
 
     # ── Individual tasks ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _build_task(self, graph_node: GraphNode) -> dict[str, Json]:
+    def _build_task(self, graph_node: FlattenedDagNode) -> dict[str, Json]:
         name, node = self._names[graph_node.name], graph_node.node
         task: dict[str, Json] = {} if name == graph_node.name else {"description": graph_node.name}
         if graph_node.done:
             return {**task, "job": dict(NOOP_JOB)}
         if graph_node.needs:
             task["needs"] = self._build_needs(graph_node)
-        if node.node_type is NodeType.JOIN:
+        if node.node_type is DagNodeType.JOIN:
             return {**task, "job": dict(NOOP_JOB)}
         self._add_policy(graph_node, task)
-        if node.node_type is NodeType.FINAL and self._has_work:
+        if node.node_type is DagNodeType.FINAL and self._has_work:
             task["sets_result"] = True
         return task | (
             self._build_sub_dag(graph_node, graph_node.sub_dag) if graph_node.sub_dag else self._build_job(graph_node)
         )
 
-    def _build_needs(self, graph_node: GraphNode) -> list[Json]:
+    def _build_needs(self, graph_node: FlattenedDagNode) -> list[Json]:
         needs: list[Json] = []
         for number, weak in graph_node.needs.items():
             parent = self._names[self._graph.nodes[number].name]
             if weak:
                 reason = "if the parent could not run, the child does not run either"
-                self._report.set_status(weak, ImportStatus.PARTIAL, reason)
+                self._report.set_status(weak, LineImportStatus.PARTIAL, reason)
             needs.append({"task": parent, "on": "done"} if weak else parent)
         return needs
 
-    def _add_policy(self, graph_node: GraphNode, task: dict[str, Json]) -> None:
+    def _add_policy(self, graph_node: FlattenedDagNode, task: dict[str, Json]) -> None:
         """Add the task's priority, group and retries, and the exit code that aborts the run."""
         level = self._levels.get(_get_priority(graph_node)[1], DEFAULT_PRIORITY)
         if level != DEFAULT_PRIORITY:
@@ -226,17 +232,17 @@ class _TaskBuilder:
             task["group"] = self._groups[category[1]]
         if retries := graph_node.get_retries():
             self._add_retry(*retries, graph_node, task)
-        if not graph_node.sub_dag and (abort := graph_node.dag.get_option(graph_node.node, "ABORT", AbortRule)):
+        if not graph_node.sub_dag and (abort := graph_node.dag.get_option(graph_node.node, "ABORT", DagAbortRule)):
             line, (code, returns) = abort
             succeeds = (code if returns is None else returns) == 0
             if returns is not None and returns > 1:
                 self._report.set_status(
-                    line, ImportStatus.PARTIAL, f"the run fails, but the return code {returns} is not reported"
+                    line, LineImportStatus.PARTIAL, f"the run fails, but the return code {returns} is not reported"
                 )
             task["abort_on"] = {"exit": to_shell_exit_code(code), "as": "succeeded" if succeeds else "failed"}
 
     def _add_retry(
-        self, line: SourceLocation, retries: RetryRule, graph_node: GraphNode, task: dict[str, Json]
+        self, line: SourceLocation, retries: DagRetryRule, graph_node: FlattenedDagNode, task: dict[str, Json]
     ) -> None:
         """Translate a node's RETRY command to the task's `retry` field.
 
@@ -244,13 +250,13 @@ class _TaskBuilder:
         """
         count = min(retries.times, MAX_RETRIES)
         if count < retries.times:
-            self._report.set_status(line, ImportStatus.PARTIAL, f"retries are limited to {MAX_RETRIES}")
+            self._report.set_status(line, LineImportStatus.PARTIAL, f"retries are limited to {MAX_RETRIES}")
         if not count:
             return
         retry: dict[str, Json] = {"count": count}
         scripts = {
-            "before": graph_node.dag.get_option(graph_node.node, "PRE", NodeScript),
-            "after": graph_node.dag.get_option(graph_node.node, "POST", NodeScript),
+            "before": graph_node.dag.get_option(graph_node.node, "PRE", DagNodeScript),
+            "after": graph_node.dag.get_option(graph_node.node, "POST", DagNodeScript),
         }
         for hook, script in scripts.items():
             if script and not graph_node.sub_dag:
@@ -259,12 +265,12 @@ class _TaskBuilder:
             retry["not_on"] = [f"exit:{to_shell_exit_code(retries.unless_exit)}"]
         task["retry"] = count if len(retry) == 1 else retry
 
-    def _build_scripts(self, graph_node: GraphNode) -> dict[str, Json]:
+    def _build_scripts(self, graph_node: FlattenedDagNode) -> dict[str, Json]:
         """Return the scripts of a node as the `before` and `after` fields of a job."""
         parts: dict[str, Json] = {}
         skip = graph_node.dag.get_option(graph_node.node, "PRE_SKIP", int)
         for key, hook in _SCRIPT_HOOKS.items():
-            option = graph_node.dag.get_option(graph_node.node, key, NodeScript)
+            option = graph_node.dag.get_option(graph_node.node, key, DagNodeScript)
             if not option:
                 continue
             line, script = option
@@ -272,20 +278,20 @@ class _TaskBuilder:
             if hook == "after" and graph_node.name in self._unsupported_nodes:
                 self._report.set_status(
                     line,
-                    ImportStatus.PARTIAL,
+                    LineImportStatus.PARTIAL,
                     "the POST script cannot set the result: a task whose job was not imported must fail",
                 )
             elif hook == "after":
                 parts[hook]["sets_result"] = True
             elif skip:
                 parts[hook]["skip_exit"] = skip[1]
-        if hold := graph_node.dag.get_option(graph_node.node, "HOLD", NodeScript):
-            self._report.set_status(hold[0], ImportStatus.UNSUPPORTED, "jobs are never put on hold")
+        if hold := graph_node.dag.get_option(graph_node.node, "HOLD", DagNodeScript):
+            self._report.set_status(hold[0], LineImportStatus.UNSUPPORTED, "jobs are never put on hold")
         if skip and "before" not in parts:
-            self._report.set_status(skip[0], ImportStatus.IGNORED, "the node has no PRE script")
+            self._report.set_status(skip[0], LineImportStatus.IGNORED, "the node has no PRE script")
         return parts
 
-    def _build_sub_dag(self, graph_node: GraphNode, dag: Dag) -> dict[str, Json]:
+    def _build_sub_dag(self, graph_node: FlattenedDagNode, dag: ParsedDagFile) -> dict[str, Json]:
         """Return the task fields for a node that runs a sub-DAG, including its scripts."""
         report_sub_dag_limits(graph_node, self._report)
         name = self._translator.translate_sub_dag(dag)
@@ -294,38 +300,38 @@ class _TaskBuilder:
             name = self._translator.add_workflow(f"node {graph_node.name}", wrap_with_scripts(name, parts))
         return build_sub_workflow_task(name)
 
-    def _build_job(self, graph_node: GraphNode) -> dict[str, Json]:
+    def _build_job(self, graph_node: FlattenedDagNode) -> dict[str, Json]:
         """Return the task fields for a node that runs a job, including its scripts."""
         job = self._build_command(graph_node)
         if parts := self._build_scripts(graph_node):
             job |= {"env": DAG_DIR_ENV | job.get("env", {}), **parts}
-        if graph_node.node.node_type is NodeType.FINAL and "env" in job:
+        if graph_node.node.node_type is DagNodeType.FINAL and "env" in job:
             job["env"] |= FINAL_ENV if self._has_work else dict.fromkeys(FINAL_ENV, "0")
         self._translator.charge_script_bytes(*_list_scripts(job))
         return {"job": job}
 
-    def _build_command(self, graph_node: GraphNode) -> dict[str, Json]:
+    def _build_command(self, graph_node: FlattenedDagNode) -> dict[str, Json]:
         """Return the job of a node without its scripts."""
         node = graph_node.node
         if node.noop:
             return dict(NOOP_JOB)
-        description = self._translator.get_description(graph_node) if node.node_type is not NodeType.SUBDAG else None
+        description = self._translator.get_description(graph_node) if node.node_type is not DagNodeType.SUBDAG else None
         if description is None:
             hint = (
                 "; if a PRE script creates it, import the DAG after the script has run"
-                if node.node_type is NodeType.SUBDAG
+                if node.node_type is DagNodeType.SUBDAG
                 else ""
             )
             reason = f"there is no file '{format_name(join_path(node.directory, node.source))}'{hint}"
             return self._mark_unsupported(graph_node, node.line, reason)
-        builder = JobBuilder(graph_node, description, self._report)
+        builder = DagNodeJobBuilder(graph_node, description, self._report)
         if unsupported := builder.find_unsupported_universe():
             return self._mark_unsupported(graph_node, *unsupported)
         return builder.build()
 
-    def _mark_unsupported(self, graph_node: GraphNode, line: SourceLocation, reason: str) -> dict[str, Json]:
+    def _mark_unsupported(self, graph_node: FlattenedDagNode, line: SourceLocation, reason: str) -> dict[str, Json]:
         """Report that a node's job is unsupported, and return a failing job to replace it."""
-        self._report.set_status(line, ImportStatus.UNSUPPORTED, reason)
+        self._report.set_status(line, LineImportStatus.UNSUPPORTED, reason)
         self._unsupported_nodes.add(graph_node.name)
         return build_failing_job(f"{graph_node.name}: {reason}")
 
@@ -339,7 +345,7 @@ class _TaskBuilder:
             for _, line, _ in entries:
                 if line:
                     reason = f"{len(found)} priorities are mapped to {PRIORITY_LEVELS} levels in the same order"
-                    self._report.set_status(line, ImportStatus.PARTIAL, reason)
+                    self._report.set_status(line, LineImportStatus.PARTIAL, reason)
         return found if any(line for _, line, _ in entries) else set()
 
     def _build_groups(self) -> dict[str, Json]:
@@ -347,10 +353,12 @@ class _TaskBuilder:
         limits: dict[str, Json] = {}
         for category, (line, maximum) in self._graph.limits.items():
             if category not in self._groups:
-                self._report.set_status(line, ImportStatus.IGNORED, "no node has this category")
+                self._report.set_status(line, LineImportStatus.IGNORED, "no node has this category")
             elif maximum == 0:
                 self._report.set_status(
-                    line, ImportStatus.UNSUPPORTED, "a limit of 0 would prevent the nodes in this category from running"
+                    line,
+                    LineImportStatus.UNSUPPORTED,
+                    "a limit of 0 would prevent the nodes in this category from running",
                 )
             else:
                 limits[self._groups[category]] = {"max": maximum}
@@ -362,11 +370,11 @@ def _list_scripts(job: dict[str, Json]) -> list[str]:
     return [part["shell"] for part in (job, *map(job.get, _SCRIPT_HOOKS.values())) if part and "shell" in part]
 
 
-def _get_priority(graph_node: GraphNode) -> tuple[SourceLocation | None, int]:
+def _get_priority(graph_node: FlattenedDagNode) -> tuple[SourceLocation | None, int]:
     return graph_node.dag.get_option(graph_node.node, "PRIORITY", int) or (None, 0)
 
 
-def _get_category(graph_node: GraphNode) -> tuple[SourceLocation, str] | None:
+def _get_category(graph_node: FlattenedDagNode) -> tuple[SourceLocation, str] | None:
     option = graph_node.dag.get_option(graph_node.node, "CATEGORY", str)
     return (option[0], qualify_category(graph_node.scope, option[1])) if option else None
 
@@ -375,7 +383,7 @@ def _get_category(graph_node: GraphNode) -> tuple[SourceLocation, str] | None:
 class DagImportResult(ImportResult):
     """The result of importing a DAG, including its flattened graph."""
 
-    graph: DagGraph
+    graph: FlattenedDag
 
     def format_counts(self) -> str:
         counts = dict(self.counts)
@@ -384,7 +392,7 @@ class DagImportResult(ImportResult):
 
 
 def import_dag(
-    file: str, directory: ConfinedDirectory, *, name: str | None = None, rescue: str | None = None
+    file: str, directory: ConfinedFileReader, *, name: str | None = None, rescue: str | None = None
 ) -> DagImportResult:
     """Translate a DAG file to a workflow definition.
 
@@ -416,9 +424,9 @@ def import_dag(
     return DagImportResult(definition=definition | tasks, report=report, counts=_count_elements(graph), graph=graph)
 
 
-def _count_elements(graph: DagGraph) -> dict[str, int]:
+def _count_elements(graph: FlattenedDag) -> dict[str, int]:
     """Count the nodes, the finished nodes, the edges and the retries."""
-    nodes = [node for node in graph.nodes if node.node.node_type is not NodeType.JOIN]
+    nodes = [node for node in graph.nodes if node.node.node_type is not DagNodeType.JOIN]
     return {
         "nodes": len(nodes),
         "done": sum(node.done for node in nodes),

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import format_name
-from warrener_plugins.importers.base import NOOP_JOB, ImportReport, ImportStatus, quote_shell_argument
-from warrener_plugins.importers.oozie.document import XmlElement
-from warrener_plugins.importers.oozie.expressions import NameResolver, translate_template
+from warrener.core.validation_messages import format_name
+from warrener_plugins.importers.base import NOOP_JOB, ImportReport, LineImportStatus, quote_shell_argument
+from warrener_plugins.importers.oozie.expressions import ExpressionNameResolver, translate_template
 from warrener_plugins.importers.oozie.properties import DIRECTORY_PARAM
+from warrener_plugins.importers.oozie.xml_parser import XmlElement
 
 
 class UnsupportedActionError(Exception):
@@ -23,14 +23,14 @@ class UnsupportedActionError(Exception):
 
 
 @dataclass(slots=True)
-class ActionReader:
+class OozieActionReader:
     """Reads the XML element of an Oozie action, such as `<shell>`, and translates its values to Warrener templates.
 
     Its methods raise `UntranslatableError` if an expression cannot be translated.
     """
 
     body: XmlElement
-    resolver: NameResolver
+    resolver: ExpressionNameResolver
     global_properties: Mapping[str, str] = field(default_factory=dict)
     """The properties that `<global>` sets for all actions, as templates."""
     used_elements: set[str] = field(default_factory=set)
@@ -56,10 +56,10 @@ class ActionReader:
             raise UnsupportedActionError(f"the action has no <{name}>")
         return found[0]
 
-    def get_child(self, name: str) -> ActionReader | None:
+    def get_child(self, name: str) -> OozieActionReader | None:
         self.used_elements.add(name)
         element = self.body.find(name)
-        return None if element is None else ActionReader(element, self.resolver)
+        return None if element is None else OozieActionReader(element, self.resolver)
 
     def list_properties(self) -> list[str]:
         """Return the action's properties as `name=value` strings."""
@@ -93,20 +93,20 @@ STDIN_MARKER = "\0"
 """A marker in an argument list. The argument after it is piped to the command's standard input instead."""
 
 
-class Operand(str):
+class NonOptionArgument(str):
     """An argument that must not be parsed as an option. The job fails if a template makes it start with a dash."""
 
     __slots__ = ()
 
 
-class RemoteArgument(str):
+class RemoteShellArgument(str):
     """An argument that a remote shell parses again, so template values are escaped for that shell."""
 
     __slots__ = ()
 
 
-class RemoteArgumentList(str):
-    """Like `RemoteArgument`, except that spaces in the value still separate arguments."""
+class RemoteShellArgumentList(str):
+    """Like `RemoteShellArgument`, except that spaces in the value still separate arguments."""
 
     __slots__ = ()
 
@@ -120,21 +120,21 @@ _STREAMING_PATH_OPTIONS = {
 """Maps the directory options of Hadoop Streaming to the properties that provide their values."""
 
 
-def _translate_shell(action: ActionReader) -> Iterator[Argv]:
-    yield [Operand(action.require("exec")), *action.get_all("argument")]
+def _translate_shell(action: OozieActionReader) -> Iterator[Argv]:
+    yield [NonOptionArgument(action.require("exec")), *action.get_all("argument")]
 
 
-def _translate_java(action: ActionReader) -> Iterator[Argv]:
+def _translate_java(action: OozieActionReader) -> Iterator[Argv]:
     options = [arg for tag in ("java-opts", "java-opt") for arg in _split_options(action, tag)]
-    yield ["java", *options, "-cp", ".:lib/*", Operand(action.require("main-class")), *action.get_all("arg")]
+    yield ["java", *options, "-cp", ".:lib/*", NonOptionArgument(action.require("main-class")), *action.get_all("arg")]
 
 
-def _translate_pig(action: ActionReader) -> Iterator[Argv]:
+def _translate_pig(action: OozieActionReader) -> Iterator[Argv]:
     params = _repeat_option("-param", action.get_all("param"))
     yield ["pig", *_build_property_args(action), *action.get_all("argument"), *params, "-f", action.require("script")]
 
 
-def _build_query_args(action: ActionReader) -> Argv:
+def _build_query_args(action: OozieActionReader) -> Argv:
     settings, params = (
         _repeat_option("--hiveconf", action.list_properties()),
         _repeat_option("--hivevar", action.get_all("param")),
@@ -143,36 +143,36 @@ def _build_query_args(action: ActionReader) -> Argv:
     return [*settings, *params, *action.get_all("argument"), *source]
 
 
-def _translate_hive(action: ActionReader) -> Iterator[Argv]:
+def _translate_hive(action: OozieActionReader) -> Iterator[Argv]:
     yield ["hive", *_build_query_args(action)]
 
 
-def _translate_hive2(action: ActionReader) -> Iterator[Argv]:
+def _translate_hive2(action: OozieActionReader) -> Iterator[Argv]:
     yield ["beeline", "-u", action.require("jdbc-url"), *_build_query_args(action)]
 
 
-def _translate_sqoop(action: ActionReader) -> Iterator[Argv]:
+def _translate_sqoop(action: OozieActionReader) -> Iterator[Argv]:
     tool, *args = _split_options(action, "command") or action.get_all("arg") or [""]
     yield ["sqoop", tool, *_build_property_args(action), *args]
 
 
-def _translate_spark(action: ActionReader) -> Iterator[Argv]:
+def _translate_spark(action: OozieActionReader) -> Iterator[Argv]:
     options = {"master": "--master", "mode": "--deploy-mode", "name": "--name", "class": "--class"}
     option_args = [arg for name, option in options.items() for arg in _build_option(action, name, option)]
     yield [
         "spark-submit",
         *option_args,
         *_split_options(action, "spark-opts"),
-        Operand(action.require("jar")),
+        NonOptionArgument(action.require("jar")),
         *action.get_all("arg"),
     ]
 
 
-def _translate_distcp(action: ActionReader) -> Iterator[Argv]:
+def _translate_distcp(action: OozieActionReader) -> Iterator[Argv]:
     yield ["hadoop", "distcp", *_build_property_args(action), *action.get_all("arg")]
 
 
-def _translate_map_reduce(action: ActionReader) -> Iterator[Argv]:
+def _translate_map_reduce(action: OozieActionReader) -> Iterator[Argv]:
     """Yield the command for a Hadoop Streaming action. Any other map-reduce action raises `UnsupportedActionError`."""
     streaming = action.get_child("streaming")
     if streaming is None:
@@ -186,19 +186,26 @@ def _translate_map_reduce(action: ActionReader) -> Iterator[Argv]:
     yield ["mapred", "streaming", *_build_property_args(action), *path_args, *option_args]
 
 
-def _translate_ssh(action: ActionReader) -> Iterator[Argv]:
-    args = [*map(RemoteArgumentList, action.get_all("args")), *map(RemoteArgument, action.get_all("arg"))]
-    yield ["ssh", "-o", "BatchMode=yes", Operand(action.require("host")), Operand(action.require("command")), *args]
+def _translate_ssh(action: OozieActionReader) -> Iterator[Argv]:
+    args = [*map(RemoteShellArgumentList, action.get_all("args")), *map(RemoteShellArgument, action.get_all("arg"))]
+    yield [
+        "ssh",
+        "-o",
+        "BatchMode=yes",
+        NonOptionArgument(action.require("host")),
+        NonOptionArgument(action.require("command")),
+        *args,
+    ]
 
 
-def _translate_email(action: ActionReader) -> Iterator[Argv]:
+def _translate_email(action: OozieActionReader) -> Iterator[Argv]:
     others = [arg for name, option in (("cc", "-c"), ("bcc", "-b")) for arg in _build_option(action, name, option)]
     yield [
         "mail",
         "-s",
         action.require("subject"),
         *others,
-        Operand(action.require("to")),
+        NonOptionArgument(action.require("to")),
         STDIN_MARKER,
         action.require("body"),
     ]
@@ -208,15 +215,15 @@ def _repeat_option(option: str, values: Argv) -> Argv:
     return [arg for value in values for arg in (option, value)]
 
 
-def _build_property_args(action: ActionReader) -> Argv:
+def _build_property_args(action: OozieActionReader) -> Argv:
     return [f"-D{setting}" for setting in action.list_properties()]
 
 
-def _build_option(action: ActionReader, name: str, option: str) -> Argv:
+def _build_option(action: OozieActionReader, name: str, option: str) -> Argv:
     return [option, action.require(name)] if action.has_element(name) else []
 
 
-def _split_options(action: ActionReader, name: str) -> Argv:
+def _split_options(action: OozieActionReader, name: str) -> Argv:
     """Split the options in the named element into arguments, and translate each argument."""
     return [arg for line in action.get_raw(name) for arg in map(action.translate, _ARGUMENT_PATTERN.findall(line))]
 
@@ -248,7 +255,7 @@ def translate_fs_steps(parent: XmlElement, translate: Callable[[str], str]) -> I
     """Yield a command for each step of `<fs>` or `<prepare>`. `translate` converts attribute values to templates."""
 
     def get_operand(name: str) -> str:
-        return Operand(translate(step.attributes.get(name, "")))
+        return NonOptionArgument(translate(step.attributes.get(name, "")))
 
     for step in parent.children:
         if step.name in _FS_COMMANDS:
@@ -260,11 +267,11 @@ def is_fs_step(element: XmlElement) -> bool:
     return element.name in _FS_COMMANDS
 
 
-def _translate_fs(action: ActionReader) -> Iterator[Argv]:
+def _translate_fs(action: OozieActionReader) -> Iterator[Argv]:
     yield from translate_fs_steps(action.body, action.translate)
 
 
-ACTION_TRANSLATORS: Mapping[str, Callable[[ActionReader], Iterator[Argv]]] = {
+ACTION_TRANSLATORS: Mapping[str, Callable[[OozieActionReader], Iterator[Argv]]] = {
     "shell": _translate_shell,
     "java": _translate_java,
     "pig": _translate_pig,
@@ -281,7 +288,7 @@ ACTION_TRANSLATORS: Mapping[str, Callable[[ActionReader], Iterator[Argv]]] = {
 """The translator for each supported action type."""
 
 
-def translate_action(action: ActionReader) -> list[Argv]:
+def translate_action(action: OozieActionReader) -> list[Argv]:
     """Return the commands of an action in order. Raise `UnsupportedActionError` if it cannot be translated."""
     translator = ACTION_TRANSLATORS.get(action.body.name)
     if translator is None:
@@ -315,13 +322,13 @@ exit $code
 
 
 @dataclass(frozen=True, slots=True)
-class ActionJobBuilder:
+class OozieActionJobBuilder:
     """Builds the Warrener `job` section for one Oozie action.
 
     `subdir` is the workflow's directory, relative to the import directory.
     """
 
-    reader: ActionReader
+    reader: OozieActionReader
     report: ImportReport
     subdir: str
 
@@ -347,8 +354,8 @@ class ActionJobBuilder:
         needed = prepare_commands if body.name == "shell" else [*prepare_commands, *action_commands]
         if needed:
             message = f"the host that runs the job needs {' and '.join(dict.fromkeys(args[0] for args in needed))}"
-            self.report.set_status(body.line, ImportStatus.PARTIAL, message)
-        script = _ScriptBuilder(self.subdir)
+            self.report.set_status(body.line, LineImportStatus.PARTIAL, message)
+        script = _ShellScriptBuilder(self.subdir)
         if body.name == "shell":
             script.lines.append('PATH="$PATH:."')  # As in Oozie, the executable may be next to the action's files.
         script.lines += [f"export {script.quote(variable)}" for variable in exports]
@@ -363,7 +370,7 @@ class ActionJobBuilder:
                 if child.name == "archive" or not re.fullmatch(r"[\w.-]+", path) or alias not in ("", path):
                     display_name = format_name(alias or path.rpartition("/")[2])
                     message = f"the file is not fetched: '{display_name}' must be in the workflow's directory"
-                    self.report.set_status(child.line, ImportStatus.PARTIAL, message)
+                    self.report.set_status(child.line, LineImportStatus.PARTIAL, message)
 
     def _report_unused_elements(self) -> None:
         """Mark the action's XML elements that were not translated as ignored or unsupported in the import report."""
@@ -372,10 +379,10 @@ class ActionJobBuilder:
             if child.name in known or (self.reader.body.name == "fs" and is_fs_step(child)):
                 continue
             if child.name in _IGNORED_ELEMENTS:
-                self.report.set_status(child.line, ImportStatus.IGNORED, _IGNORED_ELEMENTS[child.name])
+                self.report.set_status(child.line, LineImportStatus.IGNORED, _IGNORED_ELEMENTS[child.name])
             else:
                 self.report.set_status(
-                    child.line, ImportStatus.UNSUPPORTED, f"<{format_name(child.name)}> is not supported"
+                    child.line, LineImportStatus.UNSUPPORTED, f"<{format_name(child.name)}> is not supported"
                 )
 
 
@@ -384,7 +391,7 @@ def captures_output(body: XmlElement) -> bool:
     return body.name in _CAPTURING_ACTIONS and body.find("capture-output") is not None
 
 
-class _ScriptBuilder:
+class _ShellScriptBuilder:
     """Builds a shell script.
 
     Arguments that contain templates are passed to the script as positional parameters, so their values are never
@@ -399,10 +406,10 @@ class _ScriptBuilder:
         if "{{" not in text:
             return quote_shell_argument(text)
         value = f'"${{{self._arguments.setdefault(str(text), len(self._arguments) + 1)}}}"'
-        if isinstance(text, Operand) and text.startswith("{{"):
+        if isinstance(text, NonOptionArgument) and text.startswith("{{"):
             self.lines.append(_REJECT_OPTION_SNIPPET.format(value))
-        if isinstance(text, RemoteArgument | RemoteArgumentList):
-            return _ESCAPE_SNIPPET.format(value, " " if isinstance(text, RemoteArgumentList) else "")
+        if isinstance(text, RemoteShellArgument | RemoteShellArgumentList):
+            return _ESCAPE_SNIPPET.format(value, " " if isinstance(text, RemoteShellArgumentList) else "")
         return value
 
     def add_commands(self, action_commands: Iterable[Argv], *, captures: bool) -> None:

@@ -15,13 +15,13 @@ from pathlib import PurePosixPath
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import get_timezone
-from warrener.core.validation import format_name, format_path
-from warrener.fs.confined import ConfinedDirectory, MissingFileError, UnreadableFileError
+from warrener.core.validation_messages import format_name, format_path
+from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, UnreadableFileError
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import (
     ImportReport,
     ImportResult,
-    ImportStatus,
+    LineImportStatus,
     build_failing_job,
     make_unique_name,
     sanitize_workflow_name,
@@ -29,24 +29,23 @@ from warrener_plugins.importers.base import (
 from warrener_plugins.importers.oozie.actions import UnsupportedActionError
 from warrener_plugins.importers.oozie.coordinator_datasets import (
     DataEvents,
-    InputTaskBuilder,
+    InputWaitTaskBuilder,
     OozieDataset,
     parse_dataset,
     parse_instances,
 )
+from warrener_plugins.importers.oozie.coordinator_expressions import CoordinatorExpressionEvaluator, evaluate_constant
 from warrener_plugins.importers.oozie.coordinator_schedule import (
     CALENDAR_FUNCTIONS,
     translate_calendar_function,
     translate_controls,
     translate_times,
 )
-from warrener_plugins.importers.oozie.coordinator_scope import PropertyScope, evaluate_constant
-from warrener_plugins.importers.oozie.document import XmlElement, check_namespace, parse_xml
 from warrener_plugins.importers.oozie.expressions import UntranslatableError
 from warrener_plugins.importers.oozie.properties import (
-    Property,
-    PropertyResolver,
-    WorkflowParameters,
+    OozieParameterCollector,
+    OozieProperty,
+    OoziePropertyResolver,
     extract_properties,
     format_path_hint,
     load_config,
@@ -54,20 +53,23 @@ from warrener_plugins.importers.oozie.properties import (
 from warrener_plugins.importers.oozie.translator import END_TASK, translate_sla
 from warrener_plugins.importers.oozie.workflow import (
     SUSPEND_PROPERTY,
-    WorkflowImporter,
+    OozieWorkflowFileTranslator,
     import_oozie,
     iter_candidate_files,
 )
+from warrener_plugins.importers.oozie.xml_parser import XmlElement, check_namespace, parse_xml
 
 _COORDINATOR_ELEMENTS = ("parameters", "controls", "datasets", "input-events", "input-logic", "output-events", "action")
 
 
-class CoordinatorTranslator:
+class OozieCoordinatorTranslator:
     """Translates one `<coordinator-app>` element, which was read from `file`."""
 
-    def __init__(self, root: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope) -> None:
+    def __init__(
+        self, root: XmlElement, file: str, directory: ConfinedFileReader, scope: CoordinatorExpressionEvaluator
+    ) -> None:
         self._root, self._file, self._directory, self._scope = root, file, directory, scope
-        self._importer = WorkflowImporter(directory, scope.report)
+        self._importer = OozieWorkflowFileTranslator(directory, scope.report)
         scope.filter_children(root, *_COORDINATOR_ELEMENTS)
         times, (controls, condition_defaults) = translate_times(root, scope), translate_controls(root, scope)
         self._schedule = times | controls
@@ -75,7 +77,7 @@ class CoordinatorTranslator:
         self._datasets = {
             dataset.name: dataset for parent in root.find_all("datasets") for dataset in self._parse_datasets(parent)
         }
-        self._inputs = InputTaskBuilder(self._parse_events("input-events", "data-in"), scope, condition_defaults)
+        self._inputs = InputWaitTaskBuilder(self._parse_events("input-events", "data-in"), scope, condition_defaults)
         self._outputs = self._parse_events("output-events", "data-out")
         self.counts = {"coordinators": 1, "inputs": len(self._inputs.events), "outputs": len(self._outputs)}
 
@@ -126,7 +128,7 @@ class CoordinatorTranslator:
                     scope.add_note(
                         child,
                         "a coordinator that reads this file has no event that uses this data set",
-                        ImportStatus.IGNORED,
+                        LineImportStatus.IGNORED,
                     )
 
     def _parse_events(self, group: str, tag: str) -> DataEvents:
@@ -155,7 +157,7 @@ class CoordinatorTranslator:
                 self._scope.add_note(
                     event,
                     "an output must be a single <instance>, without latest() or future()",
-                    ImportStatus.UNSUPPORTED,
+                    LineImportStatus.UNSUPPORTED,
                 )
             time = f"{instances.times} | first"
             yield {
@@ -183,12 +185,12 @@ class CoordinatorTranslator:
             scope.add_note(
                 workflow,
                 f"{SUSPEND_PROPERTY} is not passed to the workflow; remove it and use `approve: true`",
-                ImportStatus.UNSUPPORTED,
+                LineImportStatus.UNSUPPORTED,
             )
         known = {**app.parameters.properties, **scope.properties, **settings}
-        resolver = PropertyResolver(inherited, app.parameters)
+        resolver = OoziePropertyResolver(inherited, app.parameters)
         for oozie_name, param_name in app.parameters.names.items():
-            prop = known.get(oozie_name, Property(path.line, f"${{{oozie_name}}}"))
+            prop = known.get(oozie_name, OozieProperty(path.line, f"${{{oozie_name}}}"))
             with scope.track_element(XmlElement(path.name, {}, prop.line, path.text)):
                 # A property that the action does not set itself may refer to properties of the action or the workflow.
                 text = prop.value if oozie_name in settings else resolver.expand(scope.expand(prop.value))
@@ -198,8 +200,8 @@ class CoordinatorTranslator:
             if not any(
                 oozie_name in used for used in (app.parameters.names, app.inherited_values, resolver.inherited_values)
             ):
-                scope.report.set_status(prop.line, ImportStatus.IGNORED, "no task uses this property")
-        deadline = translate_sla(action, WorkflowParameters(scope.properties), scope.report, "the logical time")
+                scope.report.set_status(prop.line, LineImportStatus.IGNORED, "no task uses this property")
+        deadline = translate_sla(action, OozieParameterCollector(scope.properties), scope.report, "the logical time")
         return {"workflow": name, "params": params, **deadline}
 
     def _translate_function(self, function: str, arguments: list[str]) -> str | None:
@@ -222,12 +224,12 @@ def require_child(parent: XmlElement, name: str) -> XmlElement:
     return child
 
 
-def get_properties(parent: XmlElement, part: str) -> Mapping[str, Property]:
+def get_properties(parent: XmlElement, part: str) -> Mapping[str, OozieProperty]:
     """Return the Oozie properties that are set in a child element. `part` is `configuration` or `parameters`."""
     return {name: prop for child in parent.find_all(part) for name, prop in extract_properties(child).items()}
 
 
-def load_document(path: str, referrer: str, directory: ConfinedDirectory, root_tag: str) -> tuple[str, XmlElement]:
+def load_document(path: str, referrer: str, directory: ConfinedFileReader, root_tag: str) -> tuple[str, XmlElement]:
     """Find the local file for a Hadoop path, and return its path and root element.
 
     Raises:
@@ -253,8 +255,8 @@ _MAX_COORDINATORS = 1_000
 
 
 def import_application(
-    file: str, directory: ConfinedDirectory, *, name: str | None = None, given: Mapping[str, str],
-    config: Mapping[str, Property] | None = None,
+    file: str, directory: ConfinedFileReader, *, name: str | None = None, given: Mapping[str, str],
+    config: Mapping[str, OozieProperty] | None = None,
 ) -> ImportResult:  # fmt: skip
     """Translate an Oozie workflow, coordinator or bundle file. See `import_oozie` for the arguments and errors."""
     try:
@@ -265,16 +267,16 @@ def import_application(
         return import_oozie(file, directory, name=name, given=given, config=config)
     report = ImportReport()
     check_namespace(root, report)
-    known = _load_default_properties(root, file, directory) | WorkflowImporter(directory, report).load_job_properties(
-        file, given, config
-    )
-    scope = PropertyScope(known, report)
+    known = _load_default_properties(root, file, directory) | OozieWorkflowFileTranslator(
+        directory, report
+    ).load_job_properties(file, given, config)
+    scope = CoordinatorExpressionEvaluator(known, report)
     with scope.track_element(root):
         name = name or sanitize_workflow_name(scope.get_attribute(root, "name"), "oozie")
     if root.name == "bundle-app":
         imported = _import_bundle(root, file, directory, scope, name or "oozie")
     else:
-        coordinator = CoordinatorTranslator(root, file, directory, scope)
+        coordinator = OozieCoordinatorTranslator(root, file, directory, scope)
         imported = ImportResult(coordinator.translate(name or "oozie"), report, coordinator.counts)
     report.raise_for_problems()
     for definition in imported.bundle or [imported.definition]:
@@ -282,14 +284,14 @@ def import_application(
     return imported
 
 
-def _load_default_properties(root: XmlElement, file: str, directory: ConfinedDirectory) -> dict[str, Property]:
+def _load_default_properties(root: XmlElement, file: str, directory: ConfinedFileReader) -> dict[str, OozieProperty]:
     """Return the default property values. `<parameters>` overrides the defaults file next to `file`."""
     name = "coord-config-default.xml" if root.name == "coordinator-app" else "bundle-config-default.xml"
     return {**load_config(str(PurePosixPath(file).parent / name), directory), **get_properties(root, "parameters")}
 
 
 def _import_bundle(
-    root: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope, label: str
+    root: XmlElement, file: str, directory: ConfinedFileReader, scope: CoordinatorExpressionEvaluator, label: str
 ) -> ImportResult:
     if len(scope.filter_children(root, "parameters", "controls", "coordinator")) > _MAX_COORDINATORS:
         raise InvalidWorkflowError([f"{root.line}: a bundle can have at most {_MAX_COORDINATORS:,} coordinators"])
@@ -308,7 +310,7 @@ def _import_bundle(
     for child in root.find_all("coordinator"):
         with scope.track_element(child):
             if scope.evaluate(child.attributes.get("enabled", "true")).lower() != "true":
-                scope.add_note(child, "the coordinator is disabled", ImportStatus.IGNORED)
+                scope.add_note(child, "the coordinator is disabled", LineImportStatus.IGNORED)
                 continue
             if scope.evaluate(child.attributes.get("critical", "false")).lower() == "true":
                 scope.add_note(child, "the other schedules continue if this one fails")
@@ -326,8 +328,8 @@ def _import_bundle(
 
 
 def _load_bundle_member(
-    element: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope
-) -> CoordinatorTranslator:
+    element: XmlElement, file: str, directory: ConfinedFileReader, scope: CoordinatorExpressionEvaluator
+) -> OozieCoordinatorTranslator:
     scope.filter_children(element, "app-path", "configuration")
     member_file, root = load_document(
         scope.expand(require_child(element, "app-path").text), file, directory, "coordinator-app"
@@ -337,5 +339,5 @@ def _load_bundle_member(
     for name, prop in get_properties(element, "configuration").items():
         scope.report.add_line(prop.line, f"{name}={prop.value}")
         if prop.value != f"${{{name}}}":
-            known[name] = Property(prop.line, scope.expand(prop.value))
-    return CoordinatorTranslator(root, member_file, directory, PropertyScope(known, scope.report))
+            known[name] = OozieProperty(prop.line, scope.expand(prop.value))
+    return OozieCoordinatorTranslator(root, member_file, directory, CoordinatorExpressionEvaluator(known, scope.report))

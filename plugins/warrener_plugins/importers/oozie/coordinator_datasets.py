@@ -12,20 +12,13 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from warrener.core.json_utils import Json
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 from warrener.workflow.templates.filters import validate_date_format
 from warrener_plugins.importers.base import NOOP_JOB, make_unique_name
-from warrener_plugins.importers.oozie.coordinator_schedule import (
-    CALENDAR_FUNCTIONS,
-    END_OF_FUNCTIONS,
-    build_unit_grid,
-    parse_grid,
-    translate_calendar_function,
-)
-from warrener_plugins.importers.oozie.coordinator_scope import (
+from warrener_plugins.importers.oozie.coordinator_expressions import (
     NOMINAL_TIME,
     OOZIE_TIME_FILTER,
-    PropertyScope,
+    CoordinatorExpressionEvaluator,
     build_date_filter,
     build_int_expression,
     evaluate_constant,
@@ -33,9 +26,16 @@ from warrener_plugins.importers.oozie.coordinator_scope import (
     parse_oozie_time,
     parse_time_unit,
 )
-from warrener_plugins.importers.oozie.document import XmlElement
+from warrener_plugins.importers.oozie.coordinator_schedule import (
+    CALENDAR_FUNCTIONS,
+    END_OF_FUNCTIONS,
+    build_unit_grid,
+    parse_grid,
+    translate_calendar_function,
+)
 from warrener_plugins.importers.oozie.expressions import UntranslatableError, quote_literal
-from warrener_plugins.importers.oozie.properties import Property
+from warrener_plugins.importers.oozie.properties import OozieProperty
+from warrener_plugins.importers.oozie.xml_parser import XmlElement
 
 _URI_TIME_FIELDS = {"YEAR": "Y", "MONTH": "m", "DAY": "d", "HOUR": "H", "MINUTE": "M"}
 _MAX_SEARCHED_INSTANCES = 100
@@ -70,7 +70,7 @@ class OozieDataset:
         return f"{times} | {build_date_filter(self.uri)}"
 
 
-class InstanceRange(NamedTuple):
+class DatasetInstanceRange(NamedTuple):
     """The instances (time slices) of an Oozie data set that an input or output refers to.
 
     `times` is an expression that lists their times, newest first.
@@ -89,13 +89,13 @@ class InstanceRange(NamedTuple):
         return {"dataset": self.dataset.build_path_template("time"), "times": f"{{{{ {self.times} }}}}", **minimum}
 
 
-def parse_dataset(element: XmlElement, scope: PropertyScope) -> OozieDataset:
+def parse_dataset(element: XmlElement, scope: CoordinatorExpressionEvaluator) -> OozieDataset:
     """Parse a `<dataset>` element. Raise `UntranslatableError` or `ValueError` if that is not possible."""
     parts = {child.name: child.text for child in scope.filter_children(element, "uri-template", "done-flag")}
     if not parts.get("uri-template"):
         raise UntranslatableError("<uri-template> is missing")
     placeholders = {
-        name: Property(element.line, f"\x01{char}") for name, char in _URI_TIME_FIELDS.items()
+        name: OozieProperty(element.line, f"\x01{char}") for name, char in _URI_TIME_FIELDS.items()
     }  # The marker \x01 cannot occur in a source file.
     uri = replace(scope, properties={**scope.properties, **placeholders}).evaluate(parts["uri-template"])
     return OozieDataset(
@@ -106,7 +106,9 @@ def parse_dataset(element: XmlElement, scope: PropertyScope) -> OozieDataset:
     )
 
 
-def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertyScope) -> Iterator[InstanceRange]:
+def parse_instances(
+    event: XmlElement, dataset: OozieDataset, scope: CoordinatorExpressionEvaluator
+) -> Iterator[DatasetInstanceRange]:
     """Yield the ranges of data set instances that a `<data-in>` or `<data-out>` element refers to.
 
     A `<start-instance>` with an `<end-instance>` gives one range, and so does each `<instance>`.
@@ -141,12 +143,14 @@ def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertySco
             start_element is end_element and function != "coord:current"
         ):  # A single instance rounds down to the grid. Only the start of a range rounds up to the next instance.
             since += f" | step(0, params.{dataset.param})"
-        yield InstanceRange(
+        yield DatasetInstanceRange(
             dataset, f"{_build_time_expression(other, end, dataset)} | back_to({since}, params.{dataset.param})"
         )
 
 
-def _parse_instance_call(element: XmlElement, dataset: OozieDataset, scope: PropertyScope) -> tuple[str, list[str]]:
+def _parse_instance_call(
+    element: XmlElement, dataset: OozieDataset, scope: CoordinatorExpressionEvaluator
+) -> tuple[str, list[str]]:
     """Parse an `<instance>` such as `${coord:current(-1)}`. Return the function's name and its argument expressions.
 
     Each call is replaced by a placeholder before the text is evaluated, so that a conditional can choose among several
@@ -192,33 +196,33 @@ def _build_time_expression(function: str, arguments: list[str], dataset: OozieDa
     raise UntranslatableError(f"wrong arguments for {function}()")
 
 
-def _build_searched_range(function: str, first: int, end: list[int], dataset: OozieDataset) -> InstanceRange:
+def _build_searched_range(function: str, first: int, end: list[int], dataset: OozieDataset) -> DatasetInstanceRange:
     grid = f"params.{dataset.param}"
     match function, end:
         case "coord:latest", [last] if -_MAX_SEARCHED_INSTANCES < first <= last <= 0:
             times = f"{NOMINAL_TIME} | back_to({NOMINAL_TIME} | step({1 - _MAX_SEARCHED_INSTANCES}, {grid}), {grid})"
-            return InstanceRange(dataset, times, tuple(range(-last, 1 - first)))
+            return DatasetInstanceRange(dataset, times, tuple(range(-last, 1 - first)))
         case "coord:future", [last, limit] if 0 <= first <= last <= limit <= _MAX_SEARCHED_INSTANCES:
             times = f"{NOMINAL_TIME} | step({limit}, {grid}) | back_to({NOMINAL_TIME} | step(0, {grid}), {grid})"
-            return InstanceRange(dataset, times, tuple(range(-1 - first, -2 - last, -1)))
+            return DatasetInstanceRange(dataset, times, tuple(range(-1 - first, -2 - last, -1)))
     raise UntranslatableError(
         f"latest(n) can search back, and future(n, limit) ahead, by at most {_MAX_SEARCHED_INSTANCES} instances"
     )
 
 
-DataEvents = Mapping[str, tuple[XmlElement, Sequence[InstanceRange]]]
+DataEvents = Mapping[str, tuple[XmlElement, Sequence[DatasetInstanceRange]]]
 _MAX_WAIT_TASKS = 1_000
 
 
 @dataclass
-class InputTaskBuilder:
+class InputWaitTaskBuilder:
     """Builds the tasks that wait for a coordinator's inputs. `condition_defaults` is added to every condition."""
 
     events: DataEvents
-    scope: PropertyScope
+    scope: CoordinatorExpressionEvaluator
     condition_defaults: Mapping[str, Json]
     tasks: dict[str, Json] = field(default_factory=dict)
-    searched_instances: list[InstanceRange] = field(default_factory=list)
+    searched_instances: list[DatasetInstanceRange] = field(default_factory=list)
     """The ranges that the action task awaits itself, because it needs to know which instances exist."""
     has_choice: bool = False
 
@@ -232,7 +236,7 @@ class InputTaskBuilder:
                 needs += self._translate_input(name, None)
         return needs
 
-    def build_uri_expression(self, instances: InstanceRange) -> str:
+    def build_uri_expression(self, instances: DatasetInstanceRange) -> str:
         """Return an expression for the comma-separated URIs of the instances."""
         times = instances.times
         if instances.selected:

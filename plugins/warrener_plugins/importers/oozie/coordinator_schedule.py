@@ -8,23 +8,23 @@ from datetime import datetime, timedelta
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 from warrener.scheduling.retries import MAX_DURATION
 from warrener.scheduling.timetables.cron import parse_cron
 from warrener.scheduling.timetables.schedule import MAX_WAITING_OCCURRENCES
 from warrener.workflow.spec.schedule import MAX_OVERLAPPING_RUNS
 from warrener.workflow.templates.time_filters import step
-from warrener_plugins.importers.base import ImportStatus
-from warrener_plugins.importers.oozie.coordinator_scope import (
+from warrener_plugins.importers.base import LineImportStatus
+from warrener_plugins.importers.oozie.coordinator_expressions import (
     NOMINAL_TIME,
-    PropertyScope,
+    CoordinatorExpressionEvaluator,
     evaluate_constant,
     parse_int,
     parse_oozie_time,
     parse_time_unit,
 )
-from warrener_plugins.importers.oozie.document import XmlElement
 from warrener_plugins.importers.oozie.expressions import UntranslatableError
+from warrener_plugins.importers.oozie.xml_parser import XmlElement
 
 END_OF_FUNCTIONS = {"coord:endOfDays": "days", "coord:endOfWeeks": "weeks", "coord:endOfMonths": "months"}
 CALENDAR_FUNCTIONS = ("coord:daysInMonth", "coord:hoursInDay")
@@ -60,7 +60,7 @@ def translate_calendar_function(function: str, arguments: list[str], zone: str) 
     return f"({end} | back_to({start}, {build_unit_grid('hours', zone)}) | length) - 1"
 
 
-def parse_grid(element: XmlElement, anchor: str, scope: PropertyScope) -> dict[str, Json]:
+def parse_grid(element: XmlElement, anchor: str, scope: CoordinatorExpressionEvaluator) -> dict[str, Json]:
     """Convert the `frequency` of a coordinator or data set to a regular series of times for the `step` filter."""
     number, _, function = scope.get_attribute(element, "frequency", _translate_frequency).partition("@")
     zone = get_timezone(scope.get_attribute(element, "timezone")).key
@@ -80,7 +80,7 @@ def _translate_frequency(name: str, arguments: list[str]) -> str | None:
     )
 
 
-def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
+def translate_times(root: XmlElement, scope: CoordinatorExpressionEvaluator) -> dict[str, Json]:
     """Return the schedule fields that determine when a coordinator fires.
 
     Raises:
@@ -97,7 +97,7 @@ def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
             scope.add_note(
                 root,
                 f"the end is after the year {SUPPORTED_YEARS[-1]}, so the schedule has no end",
-                ImportStatus.IGNORED,
+                LineImportStatus.IGNORED,
             )
         else:
             bounds["until"] = scope.get_time(root, "end")
@@ -116,7 +116,9 @@ def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
     return bounds | fields
 
 
-def _translate_interval(grid: dict[str, Json], root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
+def _translate_interval(
+    grid: dict[str, Json], root: XmlElement, scope: CoordinatorExpressionEvaluator
+) -> dict[str, Json]:
     every, unit, fields = grid["every"], grid["unit"], {"from": grid["anchor"], "zone": grid["zone"]}
     wall_time = datetime.fromisoformat(grid["anchor"]).astimezone(get_timezone(grid["zone"]))
     if unit not in _MINUTES_PER_UNIT:
@@ -152,7 +154,9 @@ def _translate_cron(text: str) -> dict[str, Json]:
     return {"cron": line, "days": "either"} if parse_cron(line).is_ambiguous else {"cron": line}
 
 
-def translate_controls(root: XmlElement, scope: PropertyScope) -> tuple[dict[str, Json], dict[str, Json]]:
+def translate_controls(
+    root: XmlElement, scope: CoordinatorExpressionEvaluator
+) -> tuple[dict[str, Json], dict[str, Json]]:
     """Translate `<controls>`. Return the schedule fields and the default fields for every wait condition."""
     fields: dict[str, Json] = {"misfire": "all", "overlap": 1, "max_waiting": MAX_WAITING_OCCURRENCES}
     condition_defaults, execution = {}, {}
@@ -178,7 +182,7 @@ def translate_controls(root: XmlElement, scope: PropertyScope) -> tuple[dict[str
     return fields | execution, condition_defaults
 
 
-def _translate_throttle(element: XmlElement, number: int, scope: PropertyScope) -> int:
+def _translate_throttle(element: XmlElement, number: int, scope: CoordinatorExpressionEvaluator) -> int:
     max_waiting = number if 1 <= number <= MAX_WAITING_OCCURRENCES else MAX_WAITING_OCCURRENCES
     scope.add_note(
         element,
@@ -192,7 +196,7 @@ def _translate_minutes(name: str, arguments: list[str]) -> str | None:
     return f"({arguments[0]} | int) * {factor}" if factor and len(arguments) == 1 else None
 
 
-def _translate_execution(element: XmlElement, text: str, scope: PropertyScope) -> dict[str, str]:
+def _translate_execution(element: XmlElement, text: str, scope: CoordinatorExpressionEvaluator) -> dict[str, str]:
     if text not in _EXECUTION_POLICIES:
         raise UntranslatableError(
             f"unknown execution policy '{format_name(text)}'; expected one of {', '.join(_EXECUTION_POLICIES)}"

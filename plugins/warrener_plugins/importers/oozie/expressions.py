@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 from warrener.workflow.templates.compiler import compile_expression, compile_template
 from warrener.workflow.templates.filters import TemplateError
 
@@ -49,14 +49,14 @@ class UntranslatableError(Exception):
     """An Oozie construct has no equivalent in Warrener. The message gives the details."""
 
 
-class TypedExpression(NamedTuple):
+class TranslatedExpression(NamedTuple):
     """A Warrener expression, parenthesized where necessary. `value_type` is `text`, `number` or `truth`."""
 
     text: str
     value_type: str = "text"
 
 
-class NameResolver(NamedTuple):
+class ExpressionNameResolver(NamedTuple):
     """Callbacks that translate the properties, action outputs and functions in an Oozie expression.
 
     Each returns a Warrener expression or raises `UntranslatableError`.
@@ -65,36 +65,39 @@ class NameResolver(NamedTuple):
     parameter: Callable[[str], str]
     output: Callable[[str, str], str]
     """Resolves a key in the captured output of an action."""
-    function: Callable[[str, list[TypedExpression]], TypedExpression | None] | None = None
+    function: Callable[[str, list[TranslatedExpression]], TranslatedExpression | None] | None = None
     """Resolves a call of an additional function. It returns None if the function is unknown."""
 
 
-def translate_template(text: str, resolver: NameResolver) -> str:
+def translate_template(text: str, resolver: ExpressionNameResolver) -> str:
     """Convert text with `${…}` to a template. Raise `UntranslatableError` if that is not possible."""
     template = "".join(
-        f"{{{{ {part.text} }}}}" if isinstance(part, TypedExpression) else re.sub(r"\{(?=[{%]|\Z)", "{{ '{' }}", part)
+        f"{{{{ {part.text} }}}}"
+        if isinstance(part, TranslatedExpression)
+        else re.sub(r"\{(?=[{%]|\Z)", "{{ '{' }}", part)
         for part in _split_text(text, resolver)
     )
     return _validate_compiles(template, compile_template) if "{" in template else template
 
 
-def translate_expression(text: str, resolver: NameResolver) -> str:
+def translate_expression(text: str, resolver: ExpressionNameResolver) -> str:
     """Convert text with `${…}` to a single expression. Raise `UntranslatableError` if that is not possible."""
     parts = (
-        part.text if isinstance(part, TypedExpression) else quote_literal(part) for part in _split_text(text, resolver)
+        part.text if isinstance(part, TranslatedExpression) else quote_literal(part)
+        for part in _split_text(text, resolver)
     )
     return _validate_compiles(" ~ ".join(parts) or "''", compile_expression)
 
 
-def translate_condition(text: str, resolver: NameResolver) -> str:
+def translate_condition(text: str, resolver: ExpressionNameResolver) -> str:
     """Convert the condition of an Oozie `<case>` to a boolean Warrener expression, or raise `UntranslatableError`."""
     parts = list(_split_text(text.strip(), resolver))
-    if len(parts) == 1 and isinstance(parts[0], TypedExpression):
+    if len(parts) == 1 and isinstance(parts[0], TranslatedExpression):
         return _validate_compiles(_to_boolean(parts[0]), compile_expression)
     if all(isinstance(part, str) for part in parts):
         return str("".join(map(str, parts)).lower() == "true").lower()
-    joined = " ~ ".join(part.text if isinstance(part, TypedExpression) else quote_literal(part) for part in parts)
-    return _validate_compiles(_to_boolean(TypedExpression(f"({joined})")), compile_expression)
+    joined = " ~ ".join(part.text if isinstance(part, TranslatedExpression) else quote_literal(part) for part in parts)
+    return _validate_compiles(_to_boolean(TranslatedExpression(f"({joined})")), compile_expression)
 
 
 def _validate_compiles(text: str, compile_text: Callable[[str], object]) -> str:
@@ -115,12 +118,12 @@ def build_failing_expression(reason: str) -> str:
     return f"{quote_literal(reason)} | int"
 
 
-def _split_text(text: str, resolver: NameResolver) -> Iterator[TypedExpression | str]:
+def _split_text(text: str, resolver: ExpressionNameResolver) -> Iterator[TranslatedExpression | str]:
     end = 0
     for found in _EXPRESSION_PATTERN.finditer(text):
         if found.start() > end:
             yield text[end : found.start()]
-        yield _ExpressionParser(found[1], resolver).parse()
+        yield _OozieExpressionParser(found[1], resolver).parse()
         end = found.end()
     rest = text[end:]
     if "${" in rest:
@@ -129,10 +132,10 @@ def _split_text(text: str, resolver: NameResolver) -> Iterator[TypedExpression |
         yield rest
 
 
-class _ExpressionParser:
+class _OozieExpressionParser:
     """Parses and translates one expression, using precedence climbing."""
 
-    def __init__(self, text: str, resolver: NameResolver) -> None:
+    def __init__(self, text: str, resolver: ExpressionNameResolver) -> None:
         if len(text) > MAX_EXPRESSION_LENGTH:
             raise UntranslatableError(f"an expression has more than {MAX_EXPRESSION_LENGTH:,} characters")
         self._resolver = resolver
@@ -140,7 +143,7 @@ class _ExpressionParser:
         self._position = 0
         self._depth = 0
 
-    def parse(self) -> TypedExpression:
+    def parse(self) -> TranslatedExpression:
         value = self._parse_ternary()
         if self._token_type:
             raise UntranslatableError(f"unexpected '{format_name(self._token_text)}' in an expression")
@@ -170,7 +173,7 @@ class _ExpressionParser:
         if not self._accept(operator):
             raise UntranslatableError(f"expected '{operator}' in an expression")
 
-    def _parse_ternary(self) -> TypedExpression:
+    def _parse_ternary(self) -> TranslatedExpression:
         self._depth += 1
         if self._depth > _MAX_DEPTH:
             raise UntranslatableError(f"an expression is more than {_MAX_DEPTH} levels deep")
@@ -179,32 +182,32 @@ class _ExpressionParser:
             yes = self._parse_ternary()
             self._expect(":")
             no = self._parse_ternary()
-            value = TypedExpression(
+            value = TranslatedExpression(
                 f"({yes.text} if {_to_boolean(value)} else {no.text})",
                 yes.value_type if yes.value_type == no.value_type else "text",
             )
         self._depth -= 1
         return value
 
-    def _parse_binary(self, min_precedence: int) -> TypedExpression:
+    def _parse_binary(self, min_precedence: int) -> TranslatedExpression:
         left = self._parse_operand()
         while self._token_type == "sign" and _PRECEDENCE.get(self._token_text, 0) >= min_precedence:
             _, operator = self._advance()
             left = _translate_binary(left, operator, self._parse_binary(_PRECEDENCE[operator] + 1))
         return left
 
-    def _parse_operand(self) -> TypedExpression:
+    def _parse_operand(self) -> TranslatedExpression:
         token_type, token_text = self._advance()
         if token_type == "number":
             return _parse_number(token_text)
         if token_type == "text":
-            return TypedExpression(quote_literal(re.sub(r"\\(.)", r"\1", token_text[1:-1])))
+            return TranslatedExpression(quote_literal(re.sub(r"\\(.)", r"\1", token_text[1:-1])))
         if token_type == "name":
             return self._parse_name(token_text)
         if token_text == "(":
             value = self._parse_ternary()
             self._expect(")")
-            return TypedExpression(f"({value.text})", value.value_type)
+            return TranslatedExpression(f"({value.text})", value.value_type)
         if token_text in ("!", "-"):
             self._depth += 1
             if self._depth > _MAX_DEPTH:
@@ -212,9 +215,9 @@ class _ExpressionParser:
             value = self._parse_operand()
             self._depth -= 1
             return (
-                TypedExpression(f"(not {_to_boolean(value)})", "truth")
+                TranslatedExpression(f"(not {_to_boolean(value)})", "truth")
                 if token_text == "!"
-                else TypedExpression(f"(-{_to_number(value)})", "number")
+                else TranslatedExpression(f"(-{_to_number(value)})", "number")
             )
         raise UntranslatableError(
             f"expected a value before '{format_name(token_text)}' in an expression"
@@ -222,38 +225,38 @@ class _ExpressionParser:
             else "an expression is empty or incomplete"
         )
 
-    def _parse_name(self, token_text: str) -> TypedExpression:
+    def _parse_name(self, token_text: str) -> TranslatedExpression:
         if token_text == "empty":
-            return TypedExpression(f"({self._parse_operand().text} == '')", "truth")
+            return TranslatedExpression(f"({self._parse_operand().text} == '')", "truth")
         if token_text in _LITERALS:
-            return TypedExpression(token_text, "truth")
+            return TranslatedExpression(token_text, "truth")
         if not self._accept("("):
             if token_text in _SIZE_CONSTANTS:
-                return TypedExpression(str(_SIZE_CONSTANTS[token_text]), "number")
-            return TypedExpression(self._resolver.parameter(token_text))
-        arguments: list[TypedExpression] = []
+                return TranslatedExpression(str(_SIZE_CONSTANTS[token_text]), "number")
+            return TranslatedExpression(self._resolver.parameter(token_text))
+        arguments: list[TranslatedExpression] = []
         while not self._accept(")"):
             if arguments:
                 self._expect(",")
             arguments.append(self._parse_ternary())
         return self._translate_call(token_text, arguments)
 
-    def _translate_call(self, name: str, arguments: list[TypedExpression]) -> TypedExpression:
+    def _translate_call(self, name: str, arguments: list[TranslatedExpression]) -> TranslatedExpression:
         if self._resolver.function and (value := self._resolver.function(name, arguments)):
             return value
         if name in _RUN_FUNCTIONS and not arguments:
-            return TypedExpression(_RUN_FUNCTIONS[name])
+            return TranslatedExpression(_RUN_FUNCTIONS[name])
         if name == "concat" and len(arguments) == 2:  # noqa: PLR2004 - concat takes two arguments
-            return TypedExpression(f"({arguments[0].text} ~ {arguments[1].text})")
+            return TranslatedExpression(f"({arguments[0].text} ~ {arguments[1].text})")
         if name == "trim" and len(arguments) == 1:
-            return TypedExpression(f"({arguments[0].text} | trim)")
+            return TranslatedExpression(f"({arguments[0].text} | trim)")
         if name == "wf:conf" and (key := _get_literal_argument(arguments)):
-            return TypedExpression(self._resolver.parameter(key))
+            return TranslatedExpression(self._resolver.parameter(key))
         if name == "wf:actionData" and (node := _get_literal_argument(arguments)) and self._accept("["):
             token_type, key = self._advance()
             self._expect("]")
             if token_type == "text":
-                return TypedExpression(self._resolver.output(node, key[1:-1]))
+                return TranslatedExpression(self._resolver.output(node, key[1:-1]))
         raise UntranslatableError(f"the function {format_name(name)}() is not supported")
 
 
@@ -271,35 +274,35 @@ def _tokenize(text: str) -> Iterator[tuple[str, str]]:
     yield "", ""
 
 
-def _translate_binary(left: TypedExpression, operator: str, right: TypedExpression) -> TypedExpression:
+def _translate_binary(left: TranslatedExpression, operator: str, right: TranslatedExpression) -> TranslatedExpression:
     if operator in ("&&", "||"):
         keyword = "and" if operator == "&&" else "or"
-        return TypedExpression(f"({_to_boolean(left)} {keyword} {_to_boolean(right)})", "truth")
+        return TranslatedExpression(f"({_to_boolean(left)} {keyword} {_to_boolean(right)})", "truth")
     if _PRECEDENCE[operator] > _PRECEDENCE["<"]:
-        return TypedExpression(f"({_to_number(left)} {operator} {_to_number(right)})", "number")
+        return TranslatedExpression(f"({_to_number(left)} {operator} {_to_number(right)})", "number")
     types = {left.value_type, right.value_type}
     if "number" in types:
-        return TypedExpression(f"({_to_number(left, 'float')} {operator} {_to_number(right, 'float')})", "truth")
+        return TranslatedExpression(f"({_to_number(left, 'float')} {operator} {_to_number(right, 'float')})", "truth")
     if "truth" in types and operator in ("==", "!="):
-        return TypedExpression(f"({_to_boolean(left)} {operator} {_to_boolean(right)})", "truth")
-    return TypedExpression(f"({left.text} {operator} {right.text})", "truth")
+        return TranslatedExpression(f"({_to_boolean(left)} {operator} {_to_boolean(right)})", "truth")
+    return TranslatedExpression(f"({left.text} {operator} {right.text})", "truth")
 
 
-def _parse_number(token_text: str) -> TypedExpression:
+def _parse_number(token_text: str) -> TranslatedExpression:
     if len(token_text) > _MAX_NUMBER_LENGTH:
         raise UntranslatableError(f"the number {format_name(token_text)} is too long")
-    return TypedExpression(str(int(token_text)) if token_text.isdecimal() else str(float(token_text)), "number")
+    return TranslatedExpression(str(int(token_text)) if token_text.isdecimal() else str(float(token_text)), "number")
 
 
-def _to_boolean(value: TypedExpression) -> str:
+def _to_boolean(value: TranslatedExpression) -> str:
     return value.text if value.value_type == "truth" else f"({value.text} | string | lower == 'true')"
 
 
-def _to_number(value: TypedExpression, filter_: str = "int") -> str:
+def _to_number(value: TranslatedExpression, filter_: str = "int") -> str:
     return value.text if value.value_type == "number" else f"({value.text} | {filter_})"
 
 
-def _get_literal_argument(arguments: list[TypedExpression]) -> str:
+def _get_literal_argument(arguments: list[TranslatedExpression]) -> str:
     """Return the value of the only argument if it is a string literal, and otherwise an empty string."""
     found = re.fullmatch(r"'([\w.-]+)'", arguments[0].text) if len(arguments) == 1 else None
     return found[1] if found else ""

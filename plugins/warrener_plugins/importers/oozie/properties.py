@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation import format_name
-from warrener.fs.confined import ConfinedDirectory, MissingFileError, SourceLocation, UnreadableFileError
+from warrener.core.validation_messages import format_name
+from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
 from warrener_plugins.importers.base import make_unique_name
-from warrener_plugins.importers.oozie.document import XmlElement, parse_xml
 from warrener_plugins.importers.oozie.expressions import UntranslatableError
+from warrener_plugins.importers.oozie.xml_parser import XmlElement, parse_xml
 
 DIRECTORY_PARAM = "source_dir"
 """The parameter that the importer adds for the workflow's directory."""
@@ -34,16 +34,16 @@ _KEY_VALUE_PATTERN = re.compile(r"((?:\\.|[^\\:=\s])*)\s*[:=]?\s*(.*)", re.DOTAL
 
 
 @dataclass(frozen=True, slots=True)
-class Property:
+class OozieProperty:
     """The unexpanded value of a property, and its source location."""
 
     line: SourceLocation
     value: str
 
 
-def parse_properties(text: str, file: str) -> dict[str, Property]:
+def parse_properties(text: str, file: str) -> dict[str, OozieProperty]:
     """Parse a Java properties file. If a name occurs more than once, the last value wins."""
-    found: dict[str, Property] = {}
+    found: dict[str, OozieProperty] = {}
     pending, start = "", 0
     for number, line in enumerate(text.split("\n"), 1):
         logical_line = pending + line.lstrip()
@@ -57,17 +57,17 @@ def parse_properties(text: str, file: str) -> dict[str, Property]:
             continue
         pending = ""
         if key := _KEY_VALUE_PATTERN.fullmatch(logical_line):
-            found[_unescape(key[1])] = Property(SourceLocation(file, start), _unescape(key[2]).rstrip())
+            found[_unescape(key[1])] = OozieProperty(SourceLocation(file, start), _unescape(key[2]).rstrip())
     return found
 
 
-def extract_properties(configuration: XmlElement) -> dict[str, Property]:
+def extract_properties(configuration: XmlElement) -> dict[str, OozieProperty]:
     """Return the properties that have values in a `<configuration>` or `<parameters>` element."""
     pairs = ((child.find("name"), child.find("value")) for child in configuration.children)
-    return {name.text: Property(value.line, value.text) for name, value in pairs if name and value}
+    return {name.text: OozieProperty(value.line, value.text) for name, value in pairs if name and value}
 
 
-def load_config(file: str, directory: ConfinedDirectory, *, required: bool = False) -> dict[str, Property]:
+def load_config(file: str, directory: ConfinedFileReader, *, required: bool = False) -> dict[str, OozieProperty]:
     """Load a Java properties file, or a Hadoop XML configuration if the file name ends with `.xml`.
 
     Args:
@@ -101,10 +101,10 @@ def _unescape(text: str) -> str:
 
 
 @dataclass
-class WorkflowParameters:
+class OozieParameterCollector:
     """Collects the parameters of one workflow, which are the properties that its expressions refer to."""
 
-    properties: Mapping[str, Property]
+    properties: Mapping[str, OozieProperty]
     """The properties that have a value, by Oozie name."""
     names: dict[str, str] = field(default_factory=dict)
     """Maps the Oozie name of each property that an expression uses to its parameter name."""
@@ -157,7 +157,7 @@ PropertyLookup = Callable[[str], str | None]
 
 
 @dataclass
-class PropertyResolver:
+class OoziePropertyResolver:
     """Looks up and expands an Oozie workflow's properties at import time, including those that its caller overrides.
 
     Attributes:
@@ -169,7 +169,7 @@ class PropertyResolver:
     """
 
     inherited: PropertyLookup
-    parameters: WorkflowParameters
+    parameters: OozieParameterCollector
     inherited_values: dict[str, str | None] = field(default_factory=dict)
     _values: dict[str, str | None] = field(default_factory=dict)
 

@@ -17,34 +17,40 @@ from typing import NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 from warrener.scheduling.retries import MAX_DURATION
-from warrener_plugins.importers.base import NOOP_JOB, ImportReport, ImportStatus, build_failing_job, build_task_names
+from warrener_plugins.importers.base import (
+    NOOP_JOB,
+    ImportReport,
+    LineImportStatus,
+    build_failing_job,
+    build_task_names,
+)
 from warrener_plugins.importers.oozie.actions import (
-    ActionJobBuilder,
-    ActionReader,
+    OozieActionJobBuilder,
+    OozieActionReader,
     UnsupportedActionError,
     captures_output,
 )
-from warrener_plugins.importers.oozie.document import XmlElement
+from warrener_plugins.importers.oozie.control_flow import (
+    OUTCOME_ERROR,
+    OUTCOME_OK,
+    OozieDependencyResolver,
+    OozieFlowGraph,
+    OozieNode,
+    OozieNodeDependencies,
+    OozieNodeType,
+)
 from warrener_plugins.importers.oozie.expressions import (
-    NameResolver,
+    ExpressionNameResolver,
     UntranslatableError,
     build_failing_expression,
     strip_expressions,
     translate_condition,
     translate_template,
 )
-from warrener_plugins.importers.oozie.graph import (
-    OUTCOME_ERROR,
-    OUTCOME_OK,
-    DependencyResolver,
-    FlowGraph,
-    FlowNode,
-    NodeDependencies,
-    NodeType,
-)
-from warrener_plugins.importers.oozie.properties import WorkflowParameters
+from warrener_plugins.importers.oozie.properties import OozieParameterCollector
+from warrener_plugins.importers.oozie.xml_parser import XmlElement
 
 _MINUTES_PER_UNIT = {None: 1, "MINUTES": 1, "HOURS": 60, "DAYS": 24 * 60}
 _MAX_DEADLINE_MINUTES = 365 * _MINUTES_PER_UNIT["DAYS"]
@@ -53,7 +59,7 @@ _NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
 
 
 def translate_sla(
-    parent: XmlElement, parameters: WorkflowParameters, report: ImportReport, since: str = "the start of the run"
+    parent: XmlElement, parameters: OozieParameterCollector, report: ImportReport, since: str = "the start of the run"
 ) -> dict[str, Json]:
     """Return the `deadline` field for an element's `<sla:info>`, or an empty dictionary if there is none."""
     info = parent.find("info")
@@ -64,15 +70,15 @@ def translate_sla(
     minutes = None if end is None else _parse_minutes(end.text, parameters)
     if minutes is None or minutes > _MAX_DEADLINE_MINUTES:
         message = "<should-end> must be a constant number of minutes of at most one year; set deadline in the workflow"
-        report.set_status(info.line, ImportStatus.IGNORED, message)
+        report.set_status(info.line, LineImportStatus.IGNORED, message)
         return {}
     report.set_status(
-        info.line, ImportStatus.PARTIAL, f"only <should-end> is imported, as a deadline that counts from {since}"
+        info.line, LineImportStatus.PARTIAL, f"only <should-end> is imported, as a deadline that counts from {since}"
     )
     return {"deadline": f"{minutes}m"}
 
 
-def _parse_minutes(text: str, parameters: WorkflowParameters) -> int | None:
+def _parse_minutes(text: str, parameters: OozieParameterCollector) -> int | None:
     """Parse a number of minutes such as `30`, `${limit}` or `${2 * HOURS}`. Return None for anything else."""
     number, unit = text, None
     if product := _PRODUCT_PATTERN.fullmatch(text):
@@ -90,7 +96,7 @@ def translate_retry(action: XmlElement, report: ImportReport) -> dict[str, Json]
     count = _parse_int_attribute(action, "retry-max", 0, report)
     minutes = _parse_int_attribute(action, "retry-interval", _DEFAULT_RETRY_MINUTES, report)
     if count > MAX_RETRIES:
-        report.set_status(action.line, ImportStatus.PARTIAL, f"retries are limited to {MAX_RETRIES}")
+        report.set_status(action.line, LineImportStatus.PARTIAL, f"retries are limited to {MAX_RETRIES}")
     if not count:
         return {}
     count = min(count, MAX_RETRIES)
@@ -111,7 +117,7 @@ def _parse_int_attribute(action: XmlElement, name: str, default: int, report: Im
         return default
     if text.isascii() and text.isdecimal():
         return int(text[:9])
-    report.set_status(action.line, ImportStatus.UNSUPPORTED, f"{name} is not a number, so {default} is used")
+    report.set_status(action.line, LineImportStatus.UNSUPPORTED, f"{name} is not a number, so {default} is used")
     return default
 
 
@@ -128,10 +134,10 @@ END_TASK: dict[str, Json] = {
 }
 
 
-class TranslationContext(NamedTuple):
+class OozieTranslationContext(NamedTuple):
     """The properties, directory and other settings of an Oozie workflow that are needed to translate its nodes."""
 
-    parameters: WorkflowParameters
+    parameters: OozieParameterCollector
     directory: str
     """The workflow's directory, relative to the import directory."""
     global_properties: Mapping[str, str]
@@ -143,25 +149,25 @@ class TranslationContext(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class SubWorkflowAction:
+class OozieSubWorkflowAction:
     """The body of a sub-workflow action, and the resolver for the names in its expressions."""
 
     body: XmlElement
-    resolver: NameResolver
+    resolver: ExpressionNameResolver
 
 
-class FlowTranslator:
+class OozieFlowTranslator:
     """Translates the nodes of one Oozie workflow to Warrener tasks.
 
     The `sub_workflow` callback returns the task fields for a sub-workflow action.
     """
 
     def __init__(
-        self, flow: FlowGraph, context: TranslationContext, report: ImportReport,
-        sub_workflow: Callable[[SubWorkflowAction], dict[str, Json]],
+        self, flow: OozieFlowGraph, context: OozieTranslationContext, report: ImportReport,
+        sub_workflow: Callable[[OozieSubWorkflowAction], dict[str, Json]],
     ) -> None:  # fmt: skip
         self._flow, self._context, self._report, self._sub_workflow = flow, context, report, sub_workflow
-        self._dependencies = DependencyResolver(flow)
+        self._dependencies = OozieDependencyResolver(flow)
         self._numbers = {node.name: n for n, node in enumerate(flow.nodes)}
         self._names = build_task_names(
             [*self._numbers, *(name for name in self._dependencies.join_tasks if name not in self._numbers)]
@@ -177,9 +183,9 @@ class FlowTranslator:
         tasks: dict[str, Json] = {}
         for n, node in enumerate(self._flow.nodes):
             dependencies = self._dependencies[n] if n in reached else None
-            if dependencies is None and node.node_type is not NodeType.END:
+            if dependencies is None and node.node_type is not OozieNodeType.END:
                 self._report.set_status(
-                    node.line, ImportStatus.IGNORED, "the node is unreachable, so Oozie never runs it"
+                    node.line, LineImportStatus.IGNORED, "the node is unreachable, so Oozie never runs it"
                 )
             elif dependencies is not None and node.node_type in _NODE_TRANSLATORS:
                 self._referenced_actions = set()
@@ -194,7 +200,7 @@ class FlowTranslator:
                     f"this {node.node_type} does not become a task, so it cannot wait for approval; "
                     "suspend on an action or a decision"
                 )
-                self._report.set_status(node.line, ImportStatus.UNSUPPORTED, message)
+                self._report.set_status(node.line, LineImportStatus.UNSUPPORTED, message)
         for name, dependencies in self._dependencies.join_tasks.items():
             tasks[self._names[name]] = {
                 **self._build_needs(name, dependencies),
@@ -205,7 +211,7 @@ class FlowTranslator:
 
     # ── Dependencies ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _adjust_dependencies(self, node: FlowNode, dependencies: NodeDependencies) -> NodeDependencies:
+    def _adjust_dependencies(self, node: OozieNode, dependencies: OozieNodeDependencies) -> OozieNodeDependencies:
         """Return a node's dependencies, with alternatives moved to a no-op task if the node reads action outputs.
 
         Reading an output adds a required dependency, and one task cannot combine required dependencies with
@@ -213,14 +219,14 @@ class FlowTranslator:
         """
         if not self._referenced_actions or not dependencies.is_any:
             return dependencies
-        join_task = NodeDependencies(f"{node.name}+any", dependencies.needs, is_any=True)
+        join_task = OozieNodeDependencies(f"{node.name}+any", dependencies.needs, is_any=True)
         self._names.setdefault(join_task.name, self._make_unique_name(join_task.name))
         return self._dependencies.add_join_task(join_task)
 
     def _make_unique_name(self, name: str) -> str:
         return build_task_names([*self._names.values(), name])[name]
 
-    def _build_needs(self, name: str, dependencies: NodeDependencies) -> dict[str, Json]:
+    def _build_needs(self, name: str, dependencies: OozieNodeDependencies) -> dict[str, Json]:
         """Return a task's dependency fields. If the task was renamed, its description holds the Oozie name."""
         task: dict[str, Json] = {} if self._names[name] == name else {"description": name}
         if dependencies.needs:
@@ -231,7 +237,7 @@ class FlowTranslator:
     def _build_need(self, name: str, outcomes: frozenset[str]) -> Json:
         task = self._names[name]
         n = self._numbers.get(name)
-        if n is not None and self._flow.nodes[n].node_type is NodeType.DECISION:
+        if n is not None and self._flow.nodes[n].node_type is OozieNodeType.DECISION:
             cases = sorted(self._names[outcome] for outcome in outcomes)
             return {"task": task, "case": cases[0] if len(cases) == 1 else cases}
         if outcomes == {OUTCOME_OK}:
@@ -263,11 +269,11 @@ class FlowTranslator:
             for edge in self._flow.outgoing[handler]
             if edge.transition.outcome == OUTCOME_ERROR
         ]
-        return follows and fails == [NodeType.KILL]
+        return follows and fails == [OozieNodeType.KILL]
 
     # ── Individual nodes ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _build_resolver(self, n: int) -> NameResolver:
+    def _build_resolver(self, n: int) -> ExpressionNameResolver:
         """Return the callbacks that translate the properties and action outputs in the expressions of node `n`."""
 
         def output(action: str, key: str) -> str:
@@ -282,7 +288,7 @@ class FlowTranslator:
             self._referenced_actions.add(action)
             return f"(tasks['{self._names[action]}'].output[{key!r}] | default(''))"
 
-        return NameResolver(lambda name: f"params.{self._context.parameters.register(name)}", output)
+        return ExpressionNameResolver(lambda name: f"params.{self._context.parameters.register(name)}", output)
 
     def _translate_action(self, n: int) -> dict[str, Json]:
         node = self._flow.nodes[n]
@@ -295,14 +301,14 @@ class FlowTranslator:
         if retry := translate_retry(node.element, self._report):
             task["retry"] = retry
         if "cred" in node.element.attributes:
-            self._report.set_status(node.line, ImportStatus.UNSUPPORTED, "credentials are not imported")
+            self._report.set_status(node.line, LineImportStatus.UNSUPPORTED, "credentials are not imported")
         body = self._translate_action_body(n, node)
         self._bytes_left -= sum(map(len, body.get("job", {}).get("argv", ())))
         if self._bytes_left < 0:
             raise InvalidWorkflowError([f"{node.line}: the jobs exceed {MAX_JOBS_BYTES // 1024**2} MiB in total"])
         return task | body
 
-    def _translate_action_body(self, n: int, node: FlowNode) -> dict[str, Json]:
+    def _translate_action_body(self, n: int, node: OozieNode) -> dict[str, Json]:
         body = _get_action_body(node.element)
         if body is None:
             self._report.add_problem(node.line, "this action has no type element, such as <shell>")
@@ -312,14 +318,14 @@ class FlowTranslator:
         names = self._build_resolver(n)
         try:
             if body.name == "sub-workflow":
-                return self._sub_workflow(SubWorkflowAction(body, names))
-            builder = ActionJobBuilder(
-                ActionReader(body, names, self._context.global_properties), self._report, self._context.directory
+                return self._sub_workflow(OozieSubWorkflowAction(body, names))
+            builder = OozieActionJobBuilder(
+                OozieActionReader(body, names, self._context.global_properties), self._report, self._context.directory
             )
             return {"job": builder.build(is_output_used=node.name in self._context.referenced_actions)}
         except (UnsupportedActionError, UntranslatableError) as error:
             self._referenced_actions = set()
-            self._report.set_status(body.line, ImportStatus.UNSUPPORTED, str(error))
+            self._report.set_status(body.line, LineImportStatus.UNSUPPORTED, str(error))
             return {"job": build_failing_job(f"{node.name}: {error}")}
 
     def _translate_decision(self, n: int) -> dict[str, Json]:
@@ -334,7 +340,7 @@ class FlowTranslator:
                 condition = translate_condition(transition.condition, names)
             except UntranslatableError as error:
                 self._report.set_status(
-                    transition.line, ImportStatus.UNSUPPORTED, f"{error}; the switch fails if it reaches this case"
+                    transition.line, LineImportStatus.UNSUPPORTED, f"{error}; the switch fails if it reaches this case"
                 )
                 condition = build_failing_expression(str(error))
             # Case keys must be unique. The first duplicate wins, but the other case must still exist.
@@ -354,24 +360,27 @@ class FlowTranslator:
             if element:
                 self._report.add_line(element.line, str(element))
                 self._report.set_status(
-                    element.line, ImportStatus.IGNORED, f"{error}; the failed task shows the cause instead"
+                    element.line, LineImportStatus.IGNORED, f"{error}; the failed task shows the cause instead"
                 )
         argv = ["/bin/sh", "-c", 'echo "$1" >&2; exit 1', "sh", message or node.name]
         return {"job": {"argv": argv}, "abort_on": {"exit": 1, "as": "failed"}, "priority": _TERMINAL_PRIORITY}
 
     def _translate_end(self, n: int) -> dict[str, Json]:
         for edge in self._flow.incoming[n]:
-            if edge.source in self._flow.parallel_nodes or self._flow.nodes[edge.source].node_type is NodeType.FORK:
+            if (
+                edge.source in self._flow.parallel_nodes
+                or self._flow.nodes[edge.source].node_type is OozieNodeType.FORK
+            ):
                 message = "the end is reached inside a fork; other running tasks are cancelled, and the run succeeds"
-                self._report.set_status(edge.transition.line, ImportStatus.PARTIAL, message)
+                self._report.set_status(edge.transition.line, LineImportStatus.PARTIAL, message)
         return dict(END_TASK)
 
 
-_NODE_TRANSLATORS: Mapping[NodeType, Callable[[FlowTranslator, int], dict[str, Json]]] = {
-    NodeType.ACTION: FlowTranslator._translate_action,  # noqa: SLF001
-    NodeType.DECISION: FlowTranslator._translate_decision,  # noqa: SLF001
-    NodeType.KILL: FlowTranslator._translate_kill,  # noqa: SLF001
-    NodeType.END: FlowTranslator._translate_end,  # noqa: SLF001
+_NODE_TRANSLATORS: Mapping[OozieNodeType, Callable[[OozieFlowTranslator, int], dict[str, Json]]] = {
+    OozieNodeType.ACTION: OozieFlowTranslator._translate_action,  # noqa: SLF001
+    OozieNodeType.DECISION: OozieFlowTranslator._translate_decision,  # noqa: SLF001
+    OozieNodeType.KILL: OozieFlowTranslator._translate_kill,  # noqa: SLF001
+    OozieNodeType.END: OozieFlowTranslator._translate_end,  # noqa: SLF001
 }
 
 

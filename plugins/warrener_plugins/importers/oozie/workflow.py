@@ -9,37 +9,37 @@ from pathlib import PurePosixPath
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation import format_name
-from warrener.fs.confined import ConfinedDirectory, MissingFileError, SourceLocation, UnreadableFileError
+from warrener.core.validation_messages import format_name
+from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
 from warrener.workflow.planning.sub_workflows import MAX_NESTING_DEPTH
 from warrener.workflow.spec.workflow import MAX_SUB_WORKFLOWS
 from warrener_plugins.importers.base import (
     ImportReport,
     ImportResult,
-    ImportStatus,
+    LineImportStatus,
     make_unique_name,
     sanitize_workflow_name,
 )
 from warrener_plugins.importers.oozie.actions import UnsupportedActionError, iter_properties
-from warrener_plugins.importers.oozie.document import XmlElement, check_namespace, parse_xml
-from warrener_plugins.importers.oozie.expressions import NameResolver, UntranslatableError, translate_template
-from warrener_plugins.importers.oozie.graph import MAX_NODES, FlowGraph, NodeParser, NodeType
+from warrener_plugins.importers.oozie.control_flow import MAX_NODES, OozieFlowGraph, OozieNodeParser, OozieNodeType
+from warrener_plugins.importers.oozie.expressions import ExpressionNameResolver, UntranslatableError, translate_template
 from warrener_plugins.importers.oozie.properties import (
     DIRECTORY_PARAM,
-    Property,
+    OozieParameterCollector,
+    OozieProperty,
+    OoziePropertyResolver,
     PropertyLookup,
-    PropertyResolver,
-    WorkflowParameters,
     extract_properties,
     format_path_hint,
     load_config,
 )
 from warrener_plugins.importers.oozie.translator import (
-    FlowTranslator,
-    SubWorkflowAction,
-    TranslationContext,
+    OozieFlowTranslator,
+    OozieSubWorkflowAction,
+    OozieTranslationContext,
     translate_sla,
 )
+from warrener_plugins.importers.oozie.xml_parser import XmlElement, check_namespace, parse_xml
 
 WORKFLOW_FILE = "workflow.xml"
 PROPERTIES_FILE = "job.properties"
@@ -52,8 +52,8 @@ _MAX_PATH_PARTS = 8
 
 
 def import_oozie(
-    file: str, directory: ConfinedDirectory, *, name: str | None = None, given: Mapping[str, str] | None = None,
-    config: Mapping[str, Property] | None = None,
+    file: str, directory: ConfinedFileReader, *, name: str | None = None, given: Mapping[str, str] | None = None,
+    config: Mapping[str, OozieProperty] | None = None,
 ) -> ImportResult:  # fmt: skip
     """Translate a `workflow.xml` and its sub-workflows.
 
@@ -67,7 +67,7 @@ def import_oozie(
     Raises:
         InvalidWorkflowError: If any file is invalid. The error lists all problems.
     """
-    importer = WorkflowImporter(directory, ImportReport())
+    importer = OozieWorkflowFileTranslator(directory, ImportReport())
     try:
         app = importer.import_app(file, importer.load_job_properties(file, given or {}, config))
     except MissingFileError:
@@ -80,26 +80,26 @@ def import_oozie(
 
 
 @dataclass(frozen=True, slots=True)
-class TranslatedApp:
+class TranslatedOozieWorkflow:
     """The translation of one Oozie `workflow.xml`. `definition` does not include the workflow name."""
 
     name: str
     definition: dict[str, Json]
-    parameters: WorkflowParameters
+    parameters: OozieParameterCollector
     counts: dict[str, int]
     inherited_values: Mapping[str, str | None]
     """The caller's properties that the translation depends on, with their values."""
 
 
 @dataclass
-class WorkflowImporter:
+class OozieWorkflowFileTranslator:
     """Translates the workflow files of one import, and caches the results."""
 
-    directory: ConfinedDirectory
+    directory: ConfinedFileReader
     report: ImportReport
     workflows: dict[str, Json] = field(default_factory=dict)
     """The definitions of the sub-workflows, by name."""
-    _apps: dict[str, list[tuple[str, TranslatedApp]]] = field(default_factory=dict)
+    _apps: dict[str, list[tuple[str, TranslatedOozieWorkflow]]] = field(default_factory=dict)
     """The names and translations of the sub-workflows, by file.
 
     A file has several translations if its callers pass different paths to it.
@@ -108,8 +108,8 @@ class WorkflowImporter:
     """The files that are currently being translated. Each file is a sub-workflow of the previous one."""
 
     def import_app(
-        self, file: str, given: Mapping[str, Property], inherited: PropertyLookup = lambda _: None
-    ) -> TranslatedApp:
+        self, file: str, given: Mapping[str, OozieProperty], inherited: PropertyLookup = lambda _: None
+    ) -> TranslatedOozieWorkflow:
         """Translate one workflow file.
 
         Args:
@@ -128,19 +128,19 @@ class WorkflowImporter:
             raise InvalidWorkflowError([f"{root.line}: {message}"])
         self._import_stack.append(file)
         check_namespace(root, self.report)
-        parameters = WorkflowParameters({**self._load_defaults(root, file), **given})
-        resolver = PropertyResolver(inherited, parameters)
+        parameters = OozieParameterCollector({**self._load_defaults(root, file), **given})
+        resolver = OoziePropertyResolver(inherited, parameters)
         flow = self._parse_flow(root)
         tasks: dict[str, Json] = {}
         if not self.report.has_problems:
             suspended = parameters.get_value(SUSPEND_PROPERTY) or ""
             directory = str(PurePosixPath(file).parent)
-            context = TranslationContext(
+            context = OozieTranslationContext(
                 parameters, "" if directory == "." else directory, self._parse_global_properties(root, parameters),
                 frozenset(_ACTION_DATA_PATTERN.findall(text)),
                 frozenset(name.strip() for name in suspended.split(",")),
             )  # fmt: skip
-            tasks = FlowTranslator(
+            tasks = OozieFlowTranslator(
                 flow, context, self.report, lambda action: self._translate_sub_workflow(action, file, resolver)
             ).build_tasks()
         self._import_stack.pop()
@@ -154,13 +154,13 @@ class WorkflowImporter:
             definition["defaults"] = deadline
         definition["tasks"] = tasks
         self._report_unused_properties(parameters)
-        return TranslatedApp(
+        return TranslatedOozieWorkflow(
             root.attributes.get("name", ""), definition, parameters, flow.counts, resolver.inherited_values
         )
 
     def load_job_properties(
-        self, file: str, given: Mapping[str, str], config: Mapping[str, Property] | None
-    ) -> dict[str, Property]:
+        self, file: str, given: Mapping[str, str], config: Mapping[str, OozieProperty] | None
+    ) -> dict[str, OozieProperty]:
         """Return the Oozie properties from `config`, or else from `job.properties`, overridden by those in `given`."""
         found = dict(
             load_config(str(PurePosixPath(file).parent / PROPERTIES_FILE), self.directory) if config is None else config
@@ -168,15 +168,15 @@ class WorkflowImporter:
         for name, prop in found.items():
             self.report.add_line(prop.line, f"{name}={prop.value}")
         for n, (name, value) in enumerate(given.items(), 1):
-            found[name] = Property(SourceLocation("-D", n), value)
+            found[name] = OozieProperty(SourceLocation("-D", n), value)
             self.report.add_line(found[name].line, name)
         return found
 
     # ── Top-level elements ──────────────────────────────────────────────────────────────────────────────────────
 
-    def _parse_flow(self, root: XmlElement) -> FlowGraph:
-        parser = NodeParser(self.report)
-        node_tags = {node_type.value for node_type in NodeType}
+    def _parse_flow(self, root: XmlElement) -> OozieFlowGraph:
+        parser = OozieNodeParser(self.report)
+        node_tags = {node_type.value for node_type in OozieNodeType}
         elements = [child for child in root.children if child.name in node_tags]
         if len(elements) > MAX_NODES:
             raise InvalidWorkflowError([f"{root.line}: a workflow can have at most {MAX_NODES:,} nodes"])
@@ -188,47 +188,49 @@ class WorkflowImporter:
             for status, message in _NON_NODE_ELEMENTS.get(child.name, ()):
                 self.report.add_line(child.line, str(child))
                 self.report.set_status(child.line, status, message)
-        starts = sum(child.name == NodeType.START for child in elements)
+        starts = sum(child.name == OozieNodeType.START for child in elements)
         if starts != 1:
             self.report.add_problem(
                 root.line, f'a workflow must have exactly one <start to="…"/>, and this one has {starts or "none"}'
             )
-        return FlowGraph([parser.parse(element) for element in elements], self.report)
+        return OozieFlowGraph([parser.parse(element) for element in elements], self.report)
 
-    def _load_defaults(self, root: XmlElement, file: str) -> dict[str, Property]:
+    def _load_defaults(self, root: XmlElement, file: str) -> dict[str, OozieProperty]:
         """Return the default property values. `<parameters>` overrides `config-default.xml`."""
         found = load_config(str(PurePosixPath(file).parent / DEFAULTS_FILE), self.directory)
         for child in root.find_all("parameters"):
             found |= extract_properties(child)
         return found
 
-    def _parse_global_properties(self, root: XmlElement, parameters: WorkflowParameters) -> dict[str, str]:
+    def _parse_global_properties(self, root: XmlElement, parameters: OozieParameterCollector) -> dict[str, str]:
         """Return the properties that `<global>` sets for all actions."""
-        names = NameResolver(lambda name: f"params.{parameters.register(name)}", reject_action_output)
+        names = ExpressionNameResolver(lambda name: f"params.{parameters.register(name)}", reject_action_output)
         shared: dict[str, str] = {}
         for child in (part for parent in root.find_all("global") for part in parent.children):
             self.report.add_line(child.line, str(child))
             if child.name == "job-xml":
                 self.report.set_status(
-                    child.line, ImportStatus.UNSUPPORTED, "the file is not read; move its properties to <configuration>"
+                    child.line,
+                    LineImportStatus.UNSUPPORTED,
+                    "the file is not read; move its properties to <configuration>",
                 )
             for name, value in iter_properties(child):
                 try:
                     shared[name] = translate_template(value, names)
                 except UntranslatableError as error:
-                    self.report.set_status(child.line, ImportStatus.UNSUPPORTED, f"{format_name(name)}: {error}")
+                    self.report.set_status(child.line, LineImportStatus.UNSUPPORTED, f"{format_name(name)}: {error}")
         return shared
 
-    def _report_unused_properties(self, parameters: WorkflowParameters) -> None:
+    def _report_unused_properties(self, parameters: OozieParameterCollector) -> None:
         for name, prop in parameters.properties.items():
             if name not in {SUSPEND_PROPERTY, *parameters.names, *parameters.referenced}:
                 self.report.add_line(prop.line, f"{name}={prop.value}")
-                self.report.set_status(prop.line, ImportStatus.IGNORED, "no task uses this property")
+                self.report.set_status(prop.line, LineImportStatus.IGNORED, "no task uses this property")
 
     # ── Sub-workflows ───────────────────────────────────────────────────────────────────────────────────────────
 
     def _translate_sub_workflow(
-        self, action: SubWorkflowAction, referrer: str, resolver: PropertyResolver
+        self, action: OozieSubWorkflowAction, referrer: str, resolver: OoziePropertyResolver
     ) -> dict[str, Json]:
         """Return the task fields that run a sub-workflow. Raise `UnsupportedActionError` if it cannot be resolved."""
         path = action.body.find("app-path")
@@ -247,7 +249,7 @@ class WorkflowImporter:
             is_propagated = inherits and (name not in app.parameters.properties or resolver.get_value(name) is not None)
             return settings.get(name, f"${{wf:conf('{name}')}}" if is_propagated else None)
 
-        arguments = PropertyResolver(argument, app.parameters)
+        arguments = OoziePropertyResolver(argument, app.parameters)
         params: dict[str, Json] = {DIRECTORY_PARAM: f"{{{{ params.{DIRECTORY_PARAM} }}}}"}
         for oozie_name, param_name in app.parameters.names.items():
             text = arguments.get_value(oozie_name)
@@ -261,7 +263,7 @@ class WorkflowImporter:
 
     def resolve_app(
         self, path: str, referrer: str, line: SourceLocation, inherited: PropertyLookup
-    ) -> tuple[str, TranslatedApp]:
+    ) -> tuple[str, TranslatedOozieWorkflow]:
         """Find and translate the Oozie workflow at a Hadoop path, and return its sub-workflow name and its translation.
 
         `referrer` is the file that contains the path.
@@ -292,10 +294,14 @@ class WorkflowImporter:
         )
 
 
-_NON_NODE_ELEMENTS: Mapping[str, tuple[tuple[ImportStatus, str], ...]] = {
-    "parameters": (), "global": (), "info": (),
-    "credentials": ((ImportStatus.UNSUPPORTED, "credentials are not imported; the commands must obtain their own"),),
-}  # fmt: skip
+_NON_NODE_ELEMENTS: Mapping[str, tuple[tuple[LineImportStatus, str], ...]] = {
+    "parameters": (),
+    "global": (),
+    "info": (),
+    "credentials": (
+        (LineImportStatus.UNSUPPORTED, "credentials are not imported; the commands must obtain their own"),
+    ),
+}
 """The top-level elements that are not nodes, each with the statuses to report for it."""
 
 

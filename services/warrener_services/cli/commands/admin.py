@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import print_json, print_line
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 _DOCTOR_EPILOG = """

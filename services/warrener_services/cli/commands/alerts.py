@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
@@ -17,7 +18,6 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     render_state,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def ack(
 
     Example: warrener admin alerts ack 7 "replacing the disk"
     """
-    from warrener.client.address import get_default_owner
+    from warrener.client.gateway_address import get_default_owner
 
     with open_client() as client:
         alert = client.ack_alert(alert_id, by=by or get_default_owner(), note=note)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     print_json,
@@ -21,7 +22,6 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import confirm, print_json, print_line, print_result, print_stderr
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption, open_client
 
 if TYPE_CHECKING:

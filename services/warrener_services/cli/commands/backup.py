@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_result
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 _BACKUP_EPILOG = """

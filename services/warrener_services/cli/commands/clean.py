@@ -14,6 +14,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.sizes import format_size, parse_size
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import (
     format_duration,
     format_one_line,
@@ -21,14 +22,13 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
     from warrener.core.ids import RunId
-    from warrener.fs.retention import Cleaner, CleanupCandidate, CleanupResult, Removal, RetentionPolicy
-    from warrener.messages.control import RunCompletion
+    from warrener.fs.cleanup_policy import Cleaner, CleanupCandidate, CleanupResult, RetentionPolicy, SelectedRemoval
+    from warrener.messages.control import RunCompletionStatus
     from warrener.targets.provider import TargetProvider
 
 _EPILOG = """
@@ -86,7 +86,7 @@ def clean_site(
 
     With `on_target`, clean the target on which this worker runs its jobs, which may have its own file system.
     """
-    from warrener.fs.retention import CleanupResult, select_removals
+    from warrener.fs.cleanup_policy import CleanupResult, select_removals
     from warrener_services.job_submission.factory import create_provider
 
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
@@ -129,17 +129,17 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
     """Yield the object that deletes old run directories: on the `remote` target if given, or else on this host."""
     import asyncio
 
-    from warrener.fs.site import SiteLayout
-    from warrener.maintenance.site_cleanup import SiteCleaner
+    from warrener.fs.site_layout import SiteLayout
+    from warrener.maintenance.site_cleanup import LocalSiteCleaner
 
     with open_client() as client:
 
-        def get_statuses(runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
+        def get_statuses(runs: Collection[RunId]) -> Mapping[RunId, RunCompletionStatus]:
             return {completion.run: completion for completion in client.list_run_completions(list(runs))}
 
         if remote is None:
             site = SiteLayout(settings.site, settings.site_dir)
-            yield SiteCleaner(site, get_statuses, on_file=_create_progress_callback())
+            yield LocalSiteCleaner(site, get_statuses, on_file=_create_progress_callback())
             return
         with asyncio.Runner() as runner:
             wait, stack = runner.get_loop().run_until_complete, AsyncExitStack()
@@ -155,7 +155,7 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> RetentionPolicy:
     """Build a retention policy from the command-line options. Raise `InvalidRequestError` if one is invalid."""
-    from warrener.fs.retention import RetentionPolicy
+    from warrener.fs.cleanup_policy import RetentionPolicy
     from warrener.scheduling.retries import parse_duration
 
     if not (older_than or keep_free or max_size):
@@ -187,7 +187,7 @@ def _create_progress_callback() -> Callable[[], None]:
 # Output
 
 
-def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int) -> None:
+def _print_candidates(candidates: Sequence[SelectedRemoval], where: str, free_bytes: int) -> None:
     if not candidates:
         print_line(f"Nothing to delete in {where} ({format_size(free_bytes)} free).")
         return
@@ -206,7 +206,7 @@ def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int
     print_line(f"{_format_totals(candidates)} in {where}; {format_size(free_bytes)} currently free.")
 
 
-def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
+def _print_summary(candidates: Sequence[SelectedRemoval], done: CleanupResult) -> None:
     if candidates:
         print_line(f"Removed {_format_totals(done.removed)}.")
     if skipped := len(candidates) - len(done.removed) - len(done.errors):
@@ -215,7 +215,7 @@ def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
         print_stderr(f"warrener: cannot remove {error}")
 
 
-def _print_json_result(candidates: Sequence[Removal], done: CleanupResult) -> None:
+def _print_json_result(candidates: Sequence[SelectedRemoval], done: CleanupResult) -> None:
     removed = {item.candidate.name for item in done.removed}
     directories = [
         {**_to_json(item.candidate), "reason": item.reason, "removed": item.candidate.name in removed}
@@ -229,7 +229,7 @@ def _to_json(found: CleanupCandidate) -> dict[str, object]:
     return {"kind": found.kind, "name": found.name, "size_bytes": found.size_bytes, "idle_s": idle_s}
 
 
-def _format_totals(candidates: Sequence[Removal]) -> str:
+def _format_totals(candidates: Sequence[SelectedRemoval]) -> str:
     size = format_size(sum(item.candidate.size_bytes for item in candidates))
     kinds = Counter("file" if item.candidate.kind == "input" else "directory" for item in candidates) or {
         "directory": 0

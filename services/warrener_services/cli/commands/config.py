@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     print_json,
@@ -17,7 +18,6 @@ from warrener_services.cli.formatting.terminal import (
     print_result,
     print_table,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ def _print_settings(settings: Settings, *, as_json: bool) -> None:
 def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     from warrener.config.base import PRESETS
     from warrener.config.dynamic import DYNAMIC_SETTINGS
-    from warrener.core.validation import suggest_name
+    from warrener.core.validation_messages import suggest_name
     from warrener_services.cli.settings_reference import format_default, format_value, get_descriptions
 
     if name not in get_descriptions():

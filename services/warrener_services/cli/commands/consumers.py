@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
@@ -15,7 +16,6 @@ from warrener_services.cli.formatting.terminal import (
     print_result,
     print_stderr,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import (
     CountOption,
     JsonOption,
@@ -26,7 +26,7 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.api.data import ConsumerType
+    from warrener.api.datasets_and_events import ConsumerType
 
 _TRIGGERS_EPILOG = r"""
 [bold]Declare a trigger in a deployed workflow[/bold]
@@ -53,7 +53,7 @@ _ConsumerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A source
 _OffsetsArgument = Annotated[list[int] | None, typer.Argument(metavar="OFFSET", help="Default: all dead letters.")]
 
 
-class _ConsumerCommands:
+class _EventConsumerCommands:
     """The CLI commands that data triggers and event sources have in common, such as `list` and `pause`.
 
     `command` is the command line that precedes their names, such as `warrener data triggers`.
@@ -197,10 +197,10 @@ class _ConsumerCommands:
         print_result(done, f"Dead letters of {name} discarded: {done.count:,}.", as_json=as_json)
 
 
-triggers = _ConsumerCommands("trigger", "warrener data triggers").create_group(
+triggers = _EventConsumerCommands("trigger", "warrener data triggers").create_group(
     "Manage the triggers that start runs when new data arrives.", _TRIGGERS_EPILOG
 )
-sources = _ConsumerCommands("source", "warrener events sources").create_group(
+sources = _EventConsumerCommands("source", "warrener events sources").create_group(
     "Manage the sources that filter and map incoming events.", _SOURCES_EPILOG
 )
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_duration,
@@ -18,7 +19,6 @@ from warrener_services.cli.formatting.terminal import (
     print_result,
     print_table,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import (
     CountOption,
     JsonOption,
@@ -29,7 +29,7 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.api.data import DatasetDetailView, PartitionView
+    from warrener.api.datasets_and_events import DatasetDetailView, DatasetVersionView
 
 
 PartitionArgument = Annotated[str, typer.Argument(metavar="NAME[/PARTITION]", help="For example, sst/2026-03-01.")]
@@ -208,14 +208,14 @@ def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator
             ]
 
 
-def _format_state(view: PartitionView) -> str:
+def _format_state(view: DatasetVersionView) -> str:
     notes = view.reason or ", ".join(f"{name} {result}" for name, result in view.checks.items() if result != "passed")
     return format_one_line(f"{view.state} ({notes})") if notes else view.state
 
 
-def _format_producer(view: PartitionView) -> str:
+def _format_producer(view: DatasetVersionView) -> str:
     return format_one_line(f"{view.by.removeprefix('workflow ')} {view.run}/{view.task}" if view.run else view.by)
 
 
-def _print_version(view: PartitionView, *, as_json: bool) -> None:
+def _print_version(view: DatasetVersionView, *, as_json: bool) -> None:
     print_result(view, f"Version {view.version} of {view.dataset} is {_format_state(view)}.", as_json=as_json)

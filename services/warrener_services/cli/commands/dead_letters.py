@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
@@ -14,7 +15,6 @@ from warrener_services.cli.formatting.terminal import (
     print_list,
     print_result,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, open_client
 
 _EPILOG = """

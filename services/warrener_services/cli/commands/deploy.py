@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_result, print_stderr
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
@@ -24,7 +24,7 @@ from warrener_services.cli.options import (
 
 if TYPE_CHECKING:
     from warrener.api.schedules import DeployResponse
-    from warrener.client.endpoints.code_packages import SubmitAttachments
+    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
     from warrener.fs.code_package import CodePackage
     from warrener.workflow.planning.definition import WorkflowDefinition
 
@@ -99,7 +99,7 @@ def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = Non
 
 
 def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> str:
-    from warrener.core.shorthands import ensure_list
+    from warrener.core.yaml_shorthands import ensure_list
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
     if not (trigger := definition.definition.get("on")):
@@ -124,8 +124,8 @@ def _read_with_code(
         ), attachments.package
 
 
-def _read_definitions(files: Sequence[str], attachments: SubmitAttachments) -> dict[str, WorkflowDefinition]:
-    from warrener_services.cli.parsing import read_definition
+def _read_definitions(files: Sequence[str], attachments: SubmissionCodeAndValues) -> dict[str, WorkflowDefinition]:
+    from warrener_services.cli.input_parsing import read_definition
 
     definitions, problems, first = {}, list[str](), dict[str, str]()
     for file in dict.fromkeys(files):

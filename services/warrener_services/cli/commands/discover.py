@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import UnavailableError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import print_result
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, ProjectOption, open_client, parse_json_argument
 
 _EPILOG = """

@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 TEMPLATES = {
@@ -46,7 +46,7 @@ def init(
         print_line("\nTo use one: warrener workflows init pipeline")
         return
     if template not in TEMPLATES:
-        from warrener.core.validation import suggest_name
+        from warrener.core.validation_messages import suggest_name
 
         raise InvalidRequestError(
             f"there is no template {template!r}{suggest_name(template, TEMPLATES)}; use {', '.join(TEMPLATES)}"

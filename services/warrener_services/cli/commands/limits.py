@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     print_json,
@@ -17,7 +18,6 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import (
     UNVERIFIED_OWNER_NOTE,
     JsonOption,

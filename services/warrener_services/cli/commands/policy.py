@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     print_json,
@@ -16,7 +17,6 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption, PreviewChangesOption, open_client
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def apply(
     """
     from warrener.workflow.loader import load_config_file
     from warrener.workflow.scheduling_policy import parse_scheduling_policy
-    from warrener_services.cli.admin_files import apply_admin_file
+    from warrener_services.cli.apply_admin_file import apply_admin_file
 
     desired = load_config_file(file, parse_scheduling_policy)
     with open_client() as client:

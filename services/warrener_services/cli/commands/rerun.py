@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_error, print_json, print_line, print_stderr
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
@@ -78,7 +78,7 @@ def rerun(
 
     The run may still be active. Its workflow stays the same unless you use --with.
     """
-    from warrener_services.cli.parsing import read_and_upload
+    from warrener_services.cli.input_parsing import read_and_upload
 
     if from_ and only:
         raise InvalidRequestError("use only one of --from and --only")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
     format_age,
@@ -20,7 +21,6 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     render_state,
 )
-from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import (
     JsonOption,
     RunOrTaskArgument,
@@ -165,7 +165,7 @@ def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:
 
 def _validate_states(states: list[str]) -> list[str]:
     from warrener.core.run_states import RunState
-    from warrener.core.validation import suggest_name
+    from warrener.core.validation_messages import suggest_name
 
     for state in states:
         if state not in set(RunState):
@@ -257,7 +257,7 @@ def update(
     as_json: JsonOption = False,
 ) -> None:
     """Change a run's parameters or priority, or the fields of one task."""
-    from warrener_services.cli.parsing import parse_pairs
+    from warrener_services.cli.input_parsing import parse_pairs
 
     params, fields = parse_pairs("--param", param or []), parse_pairs("--field", field or [])
     name, task = split_run_and_task(run, task)

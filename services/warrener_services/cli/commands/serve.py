@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import typer
 
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.cli.groups import command, create_group
+from warrener_services.cli.command_groups import command, create_group
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.rerun import write_rescue_file
 from warrener_services.cli.formatting.terminal import (
-    OverloadReporter,
+    OverloadRetryPrinter,
     format_duration,
     print_json,
     print_line,
     print_stderr,
     print_table,
 )
-from warrener_services.cli.groups import command
 from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
@@ -33,7 +33,7 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.api.admin import PlannedTaskView, PlanView
+    from warrener.api.admin import PlannedTaskView, RunPlanView
     from warrener.core.json_utils import Json
     from warrener.workflow.planning.definition import WorkflowDefinition
 
@@ -113,7 +113,7 @@ def submit(
 
     The command prints the run's ID as soon as the run is stored in the database.
     """
-    from warrener_services.cli.parsing import (
+    from warrener_services.cli.input_parsing import (
         parse_datetime,
         parse_start_options,
         read_and_upload,
@@ -148,7 +148,7 @@ def submit(
         raise InvalidRequestError(
             "--watch cannot be combined with --param-file, which starts many runs; use `warrener runs` to list them"
         )
-    from warrener.client.address import get_default_owner
+    from warrener.client.gateway_address import get_default_owner
     from warrener.client.requests import build_run_request
     from warrener_services.cli.sweep import ParameterSweep
 
@@ -173,7 +173,7 @@ def submit_definition(
     """
     from warrener_services.cli.formatting.live_view import EXIT_RUN_FAILED, watch_run
 
-    with open_client(on_busy=OverloadReporter()) as client:
+    with open_client(on_busy=OverloadRetryPrinter()) as client:
         run = client.submit(definition.definition, values, **options)
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")
@@ -217,10 +217,10 @@ def plan(
     as_json: JsonOption = False,
 ) -> None:
     """Estimate where and when a workflow's tasks would run, without submitting."""
-    from warrener.client.endpoints.code_packages import SubmitAttachments
-    from warrener_services.cli.parsing import read_definition, read_params
+    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
+    from warrener_services.cli.input_parsing import read_definition, read_params
 
-    definition = read_definition(file, attachments=SubmitAttachments(env=env))
+    definition = read_definition(file, attachments=SubmissionCodeAndValues(env=env))
     values = read_params(definition, param or [], params)
     with open_client() as client:
         found = client.plan(
@@ -229,7 +229,7 @@ def plan(
     print_json(found) if as_json else _print_plan(found)
 
 
-def _print_plan(found: PlanView) -> None:
+def _print_plan(found: RunPlanView) -> None:
     numbers = ("PRIORITY", "TRIES", "START", "END")
     print_table(("TASK", "CLASS", *numbers, "LIMITS", "BEST WORKER"), map(_format_plan_row, found.tasks), right=numbers)
     print_line(f"… and {found.omitted:,} more tasks\n" if found.omitted else "")
@@ -282,17 +282,17 @@ def validate(
     if file is None:
         raise typer.BadParameter("specify a workflow FILE, or --schema")
 
-    from warrener.client.endpoints.code_packages import SubmitAttachments
+    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
     from warrener.workflow.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
-    from warrener_services.cli.parsing import read_definition
-    from warrener_services.cli.remote_validation import find_unknown_references
+    from warrener_services.cli.input_parsing import read_definition
+    from warrener_services.cli.target_and_limit_checks import find_unknown_references
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
     try:
         definition = read_definition(
             file,
             lambda read: [*read.find_static_problems(), *find_unknown_references(read)],
-            SubmitAttachments(env=env),
+            SubmissionCodeAndValues(env=env),
         )
     except InvalidWorkflowError as error:
         if not as_json:

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_line, print_list, print_result
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, ProjectOption, open_client
 
 _EPILOG = """\

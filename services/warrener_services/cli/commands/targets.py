@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.commands.clean import (
     DryRunOption,
     KeepFreeOption,
@@ -26,7 +27,6 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import (
     JsonOption,
     PreviewChangesOption,
@@ -114,7 +114,7 @@ def apply(
     """
     from warrener.workflow.loader import load_config_file
     from warrener.workflow.targets_config import parse_targets_config
-    from warrener_services.cli.admin_files import apply_admin_file
+    from warrener_services.cli.apply_admin_file import apply_admin_file
 
     desired = load_config_file(file, parse_targets_config)
     with open_client() as client:
@@ -129,7 +129,7 @@ def show(name: TargetArgument, *, as_json: JsonOption = False) -> None:
     """
     import yaml
 
-    from warrener.core.validation import format_name, suggest_name
+    from warrener.core.validation_messages import format_name, suggest_name
     from warrener.workflow.targets_config import parse_targets_config
 
     with open_client() as client:
@@ -238,7 +238,7 @@ def _load_target_settings(name: str | None) -> Settings:
     """Return this host's settings. Raise `InvalidRequestError` if they configure a target other than `name`."""
     from warrener.config.settings import Settings
     from warrener.core.task_queues import LOCAL_TARGET
-    from warrener.core.validation import format_name
+    from warrener.core.validation_messages import format_name
     from warrener.runtime.logs import configure_logs
 
     configure_logs("error")

@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.commands.runs import send_run_command
 from warrener_services.cli.formatting.terminal import (
     format_age,
@@ -20,7 +21,6 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import (
     JsonOption,
     RunArgument,
@@ -139,7 +139,7 @@ _CALLBACK_MESSAGES = {
 }
 
 
-class SkipOutcome(StrEnum):
+class SkippedTaskState(StrEnum):
     """The states that a user can give to a skipped task."""
 
     SKIPPED = "skipped"
@@ -151,14 +151,16 @@ def skip(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
     *,
-    outcome: Annotated[SkipOutcome, typer.Option("--as", help="The state to give the task.")] = SkipOutcome.SKIPPED,
+    outcome: Annotated[
+        SkippedTaskState, typer.Option("--as", help="The state to give the task.")
+    ] = SkippedTaskState.SKIPPED,
     output: Annotated[str | None, typer.Option(metavar="JSON", help="The task's output, with --as succeeded.")] = None,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
     """Skip a waiting or failed task, or mark it as succeeded."""
     name, task = require_run_and_task(run, task)
-    succeeded = outcome is SkipOutcome.SUCCEEDED
+    succeeded = outcome is SkippedTaskState.SUCCEEDED
     if output is not None and not succeeded:
         raise InvalidRequestError("--output requires --as succeeded")
     try:
@@ -191,7 +193,7 @@ def approve(
 
     Example: warrener tasks approve 01h8xk2m/review --answer copies=3
     """
-    from warrener_services.cli.parsing import parse_pairs
+    from warrener_services.cli.input_parsing import parse_pairs
 
     name, task = require_run_and_task(run, task)
     answers = parse_pairs("--answer", answer or [])
@@ -210,7 +212,7 @@ def add(
     as_json: JsonOption = False,
 ) -> None:
     """Add tasks to an existing run."""
-    from warrener_services.cli.parsing import read_mapping
+    from warrener_services.cli.input_parsing import read_mapping
 
     added = read_mapping(file)
     message = "Added the tasks to {}. To follow it: warrener status {} --watch"

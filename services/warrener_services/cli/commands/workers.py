@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import GatewayUnavailableError, InvalidRequestError, NotFoundError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
     create_console,
@@ -26,13 +27,12 @@ from warrener_services.cli.formatting.terminal import (
     print_table,
     render_state,
 )
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, PublicReasonOption, open_client
 
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from warrener.api.admin import MemberView, SuspensionView, WorkerView
+    from warrener.api.admin import GossipMemberView, SuspensionView, WorkerView
     from warrener.client.sync_client import Client
 
 
@@ -116,7 +116,7 @@ def list_members(*, as_json: JsonOption = False) -> None:
 # The list of workers
 
 
-def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -> None:
+def _print_workers(found: Sequence[WorkerView], members: Sequence[GossipMemberView]) -> None:
 
     if found:
         print_table(_HEADINGS, [_format_worker_row(worker) for worker in found], right=_RIGHT_ALIGNED)
@@ -130,7 +130,7 @@ def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -
         print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in others])
 
 
-def _list_problem_members(found: Sequence[WorkerView], members: Sequence[MemberView]) -> list[MemberView]:
+def _list_problem_members(found: Sequence[WorkerView], members: Sequence[GossipMemberView]) -> list[GossipMemberView]:
     """Return the Serf members (hosts) that are not alive, or that advertise workers which are not in `found`."""
     registered = {worker.name for worker in found}
     hosts = (member for member in members if not member.is_query_only)
@@ -163,7 +163,7 @@ def _format_member_status(worker: WorkerView) -> str | Text:
     return f"{worker.gossip} {format_age(worker.gossip_since)}"
 
 
-def _format_member_row(member: MemberView) -> tuple[str | Text, ...]:
+def _format_member_row(member: GossipMemberView) -> tuple[str | Text, ...]:
 
     description = "(query-only member)" if member.is_query_only else " ".join(member.workers)
     return member.name, render_state(member.status), format_age(member.since), member.address, description
@@ -173,7 +173,7 @@ def _format_member_row(member: MemberView) -> tuple[str | Text, ...]:
 
 
 def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
-    from warrener.core.validation import suggest_name
+    from warrener.core.validation_messages import suggest_name
 
     for worker in found:
         if worker.name == name:
@@ -181,7 +181,7 @@ def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
     raise NotFoundError(f"there is no worker {name}{suggest_name(name, [worker.name for worker in found])}")
 
 
-def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str, str]]:
+def _list_worker_fields(worker: WorkerView, member: GossipMemberView | None) -> Iterable[tuple[str, str]]:
 
     yield "worker", worker.name
     yield "serves", " ".join([worker.kind, *worker.apps])

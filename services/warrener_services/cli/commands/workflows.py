@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import now, print_json, print_line, print_result, print_stderr
-from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import (
     JsonOption,
     KeyOption,
@@ -125,7 +125,7 @@ def history(
     Example: warrener workflows schedules history nightly
     """
     from warrener_services.cli.formatting.schedules import print_history
-    from warrener_services.cli.parsing import parse_datetime
+    from warrener_services.cli.input_parsing import parse_datetime
 
     with open_client() as client:
         page = client.list_occurrences(
@@ -200,7 +200,7 @@ def trigger(
     from warrener.core.json_utils import dump_json
     from warrener.workflow.planning.definition import WorkflowDefinition
     from warrener_services.cli.formatting.live_view import watch_run
-    from warrener_services.cli.parsing import read_params
+    from warrener_services.cli.input_parsing import read_params
 
     with open_client() as client:
         definition = client.get_schedule(workflow, project=project).definition if param else None
@@ -287,7 +287,7 @@ def preview(
 
 def _read_schedule_file(file: str) -> Schedule:
     from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
-    from warrener_services.cli.parsing import read_definition
+    from warrener_services.cli.input_parsing import read_definition
 
     if (rule := serialize_schedule(read_definition(file).definition)) is None:
         raise InvalidRequestError(
@@ -297,10 +297,10 @@ def _read_schedule_file(file: str) -> Schedule:
 
 
 def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
-    from warrener.core.validation import Problem, format_path, format_problems
+    from warrener.core.validation_messages import ValidationProblem, format_path, format_problems
     from warrener.workflow.spec.schedule import parse_schedule
 
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     if (schedule := parse_schedule({"schedule": fields}, problems)) is None:
         raise InvalidWorkflowError(format_problems(problems, lambda path: f"--{format_path(path[1:]) or 'cron'}"))
     return schedule

@@ -21,10 +21,10 @@ from typing import Any
 import psutil
 
 from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.findings import Finding, fault, ok, skipped, warning
 from warrener.core.sizes import format_size
-from warrener.fs.removal import DiskUsage, measure_disk_usage
+from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 from warrener.maintenance.site_cleanup import CleanupStoppedError
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
@@ -54,17 +54,17 @@ class DirectoryDiagnostics:
     """The total size of the archive files. It is measured only for the archive directory."""
 
 
-async def check_keys(settings: Settings) -> list[Finding]:
+async def check_keys(settings: Settings) -> list[DoctorFinding]:
     """Check the installation's keys on this host."""
     return list(_evaluate_keys(settings.keys_dir))
 
 
-async def check_secrets(settings: Settings) -> list[Finding]:
+async def check_secrets(settings: Settings) -> list[DoctorFinding]:
     """Check that other users cannot read the secrets of jobs."""
     return list(_evaluate_secrets(settings.secrets_dir))
 
 
-async def check_directory(purpose: str, settings: Settings) -> list[Finding]:
+async def check_directory(purpose: str, settings: Settings) -> list[DoctorFinding]:
     """Check the free space and permissions of the state, site or archive directory, as named by `purpose`.
 
     If several purposes share a directory, only the first of them gets findings.
@@ -74,19 +74,19 @@ async def check_directory(purpose: str, settings: Settings) -> list[Finding]:
     return list(evaluate_directory(_inspect_directory(purpose, paths[purpose]))) if first == purpose else []
 
 
-async def check_executables(settings: Settings) -> list[Finding]:
+async def check_executables(settings: Settings) -> list[DoctorFinding]:
     """Check that the executables that the services need are installed."""
     return list(_evaluate_executables(settings))
 
 
-async def check_resource_limits(settings: Settings) -> list[Finding]:
+async def check_resource_limits(settings: Settings) -> list[DoctorFinding]:
     """Check which of the resources that jobs request, such as memory and cores, this host can enforce."""
     if settings.batch_system:
         return [skipped("resources", "the batch system enforces the jobs' resource limits")]
     return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
 
 
-DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[Finding]]]
+DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[DoctorFinding]]]
 """A function that checks one subject and returns its findings."""
 
 HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
@@ -148,7 +148,7 @@ def _get_file_system_type(existing_dir: Path) -> str:
     return max(above, key=lambda mount: len(mount.mountpoint)).fstype if above else ""
 
 
-def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[Finding]:
+def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[DoctorFinding]:
     """Yield findings on whether a directory is writable, has enough free space, and is on a fast, persistent disk."""
     subject = f"{diagnostics.purpose} directory"
     space = f"{diagnostics.free_bytes / 1024**3:.1f} GiB free"
@@ -193,7 +193,7 @@ def _get_setting_variable(purpose: str) -> str:
 # Keys and secrets
 
 
-def _evaluate_keys(directory: Path) -> Iterator[Finding]:
+def _evaluate_keys(directory: Path) -> Iterator[DoctorFinding]:
     """Report which kinds of services could start with the keys on this host."""
     readers = {"schedulers": read_keys, "workers": read_verifier, "clients that submit over AMQP": read_submit_key}
     if not directory.is_dir():
@@ -225,7 +225,7 @@ def _evaluate_keys(directory: Path) -> Iterator[Finding]:
         )
 
 
-def _evaluate_secrets(directory: Path) -> Iterator[Finding]:
+def _evaluate_secrets(directory: Path) -> Iterator[DoctorFinding]:
     if not directory.is_dir():
         return
     try:
@@ -242,7 +242,7 @@ def _evaluate_secrets(directory: Path) -> Iterator[Finding]:
 # Executables
 
 
-def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
+def _evaluate_executables(settings: Settings) -> Iterator[DoctorFinding]:
     path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     uv = shutil.which("uv", path=path)
     if uv is None and settings.venv_installer == "uv":
@@ -262,7 +262,7 @@ def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
 # Job resource limits
 
 
-def _inspect_cgroups(cgroup: str) -> Finding:
+def _inspect_cgroups(cgroup: str) -> DoctorFinding:
     try:
         return evaluate_cgroups(find_cgroups(cgroup))
     except OSError as error:
@@ -273,7 +273,7 @@ def _inspect_cgroups(cgroup: str) -> Finding:
         )
 
 
-def evaluate_cgroups(groups: CgroupManager | None) -> Finding:
+def evaluate_cgroups(groups: CgroupManager | None) -> DoctorFinding:
     """Return a finding that describes which job resources are enforced with cgroups."""
     if groups is None:
         message = (
@@ -291,7 +291,7 @@ def evaluate_cgroups(groups: CgroupManager | None) -> Finding:
 _MEASURE_TIMEOUT_S = 2.0
 
 
-async def check_site_usage(settings: Settings) -> list[Finding]:
+async def check_site_usage(settings: Settings) -> list[DoctorFinding]:
     """Report the disk usage of the site's run and environment directories, and their retention time."""
     root = settings.site_dir
     if not root.is_dir():

@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 
 from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
-from warrener.core.findings import Finding, fault, ok, skipped, warning
-from warrener.membership.base import Member, MemberStatus
+from warrener.membership.base import GossipMember, MemberStatus
 from warrener.membership.discovery import discover_settings
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.agent import find_serf_binary
@@ -24,14 +24,14 @@ _GOSSIP_SUBJECT = "gossip"
 _MAX_LISTED_MEMBERS = 5
 
 
-async def check_membership(settings: Settings) -> list[Finding]:
+async def check_membership(settings: Settings) -> list[DoctorFinding]:
     """Check the configured Serf agent."""
     if settings.agent or settings.join:
         return await _check_embedded_agent(settings)
     return await _check_agent_at(settings.gossip)
 
 
-async def _check_embedded_agent(settings: Settings) -> list[Finding]:
+async def _check_embedded_agent(settings: Settings) -> list[DoctorFinding]:
     """Check that a service could start its own Serf agent, then check the agent that such a service has started."""
     try:
         find_serf_binary()
@@ -49,7 +49,7 @@ async def _check_embedded_agent(settings: Settings) -> list[Finding]:
     return await _check_agent_at(f"agent://{plan.directory}")
 
 
-async def _check_agent_at(url: str) -> list[Finding]:
+async def _check_agent_at(url: str) -> list[DoctorFinding]:
     try:
         membership = open_membership(url)
     except InvalidSettingsError as error:
@@ -69,7 +69,9 @@ async def _check_agent_at(url: str) -> list[Finding]:
             return [fault(_GOSSIP_SUBJECT, str(error), "start a Serf agent on this host, or correct WARRENER_GOSSIP")]
 
 
-def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
+def evaluate_membership(
+    members: Sequence[GossipMember], stats: Mapping[str, Mapping[str, str]]
+) -> Iterator[DoctorFinding]:
     """Yield findings on a reachable Serf agent: whether it has peers, uses encryption, and sees failed members."""
     alive = [member for member in members if member.status is MemberStatus.ALIVE]
     failed = [
@@ -111,7 +113,7 @@ _DISCOVERY_TIMEOUT_S = 6.0
 """Enough for two queries of 2 s each, with a pause between them."""
 
 
-async def check_discovery(settings: Settings) -> tuple[Settings, list[Finding]]:
+async def check_discovery(settings: Settings) -> tuple[Settings, list[DoctorFinding]]:
     """Return the settings with any addresses discovered through gossip, and the findings about discovery.
 
     Raises:
@@ -135,7 +137,7 @@ async def check_discovery(settings: Settings) -> tuple[Settings, list[Finding]]:
     ]
 
 
-def _build_discovery_warning(settings: Settings, reason: str) -> Finding:
+def _build_discovery_warning(settings: Settings, reason: str) -> DoctorFinding:
     return warning(
         _DISCOVERY_SUBJECT,
         f"WARRENER_JOIN discovers the broker, database and gateway through gossip, but {reason}; "

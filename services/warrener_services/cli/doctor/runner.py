@@ -19,11 +19,11 @@ from rich.text import Text
 
 from warrener.config.settings import Settings
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault
 from warrener.core.errors import WarrenerError
-from warrener.core.findings import CheckStatus, Finding, fault
 from warrener.scheduling.alerts import redact_secrets, to_single_line
 from warrener.targets.provider import HOST_SUBJECT
-from warrener_services.cli.doctor import backends, host, membership, services, targets
+from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, targets
 from warrener_services.cli.doctor.host import DoctorCheck
 from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
 
@@ -32,10 +32,10 @@ _MAX_MESSAGE_CHARS = 300
 _SUBJECT_WIDTH = len("archive directory")
 _TIMEOUT_REMEDY = "it seems to hang; check its log and load, or the server from which its file system is mounted"
 _STATUS_SYMBOLS = {
-    CheckStatus.OK: ("✓", "green"),
-    CheckStatus.WARNING: ("!", "yellow"),
-    CheckStatus.FAULT: ("✗", "bold red"),
-    CheckStatus.SKIPPED: ("–", "dim"),
+    DoctorCheckStatus.OK: ("✓", "green"),
+    DoctorCheckStatus.WARNING: ("!", "yellow"),
+    DoctorCheckStatus.FAULT: ("✗", "bold red"),
+    DoctorCheckStatus.SKIPPED: ("–", "dim"),
 }
 
 T = TypeVar("T")
@@ -45,11 +45,11 @@ _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     (HOST_SUBJECT, targets.check_target_host),
     ("accounts", targets.check_accounts),
     ("site usage", host.check_site_usage),
-    ("broker", backends.check_broker),
-    ("store", backends.check_store),
+    ("broker", broker_and_database.check_broker),
+    ("store", broker_and_database.check_store),
     ("gossip", membership.check_membership),
-    ("mail", services.check_mail),
-    ("gateway", services.check_gateway),
+    ("mail", gateway_and_mail.check_mail),
+    ("gateway", gateway_and_mail.check_gateway),
 )
 
 
@@ -62,15 +62,17 @@ def run_doctor(*, as_json: bool) -> bool:
     return report_findings(_run_checks(Settings.read()), as_json=as_json)
 
 
-def report_findings(found: AsyncIterator[Finding], *, as_json: bool) -> bool:
+def report_findings(found: AsyncIterator[DoctorFinding], *, as_json: bool) -> bool:
     """Print findings as they arrive. Return whether any of them is a fault."""
     findings = asyncio.run(_collect_findings(found, _print_json if as_json else _print_text))
     if not as_json:
         _print_summary(findings)
-    return any(finding.status is CheckStatus.FAULT for finding in findings)
+    return any(finding.status is DoctorCheckStatus.FAULT for finding in findings)
 
 
-async def _collect_findings(found: AsyncIterator[Finding], show: Callable[[Finding], None]) -> list[Finding]:
+async def _collect_findings(
+    found: AsyncIterator[DoctorFinding], show: Callable[[DoctorFinding], None]
+) -> list[DoctorFinding]:
     findings = []
     async for finding in found:
         show(finding)
@@ -78,7 +80,7 @@ async def _collect_findings(found: AsyncIterator[Finding], show: Callable[[Findi
     return findings
 
 
-async def _run_checks(settings: Settings) -> AsyncIterator[Finding]:
+async def _run_checks(settings: Settings) -> AsyncIterator[DoctorFinding]:
     """Run all checks concurrently, and yield their findings in order as soon as they are available."""
     settings, discovery_findings = await _resolve_settings(settings)
     for finding in discovery_findings:
@@ -90,7 +92,7 @@ async def _run_checks(settings: Settings) -> AsyncIterator[Finding]:
                 yield finding
 
 
-async def _resolve_settings(settings: Settings) -> tuple[Settings, list[Finding]]:
+async def _resolve_settings(settings: Settings) -> tuple[Settings, list[DoctorFinding]]:
     """Return the settings for the checks, including discovered addresses, and the findings about discovery."""
     try:
         return await _run_with_timeout(membership.check_discovery, settings)
@@ -98,7 +100,7 @@ async def _resolve_settings(settings: Settings) -> tuple[Settings, list[Finding]
         return settings, [_build_error_finding("installation", error)]
 
 
-async def _run_check(name: str, check: DoctorCheck, settings: Settings) -> list[Finding]:
+async def _run_check(name: str, check: DoctorCheck, settings: Settings) -> list[DoctorFinding]:
     try:
         return await _run_with_timeout(check, settings)
     except Exception as error:  # noqa: BLE001 - one failing check must not stop the others
@@ -124,7 +126,7 @@ def _run_in_thread(check: Callable[[Settings], Coroutine[Any, Any, T]], settings
     return done
 
 
-def _build_error_finding(name: str, error: Exception) -> Finding:
+def _build_error_finding(name: str, error: Exception) -> DoctorFinding:
     match error:
         case TimeoutError():
             return fault(name, f"no response within {_CHECK_TIMEOUT_S:g} s", _TIMEOUT_REMEDY)
@@ -138,11 +140,11 @@ def _build_error_finding(name: str, error: Exception) -> Finding:
     )
 
 
-def _print_json(finding: Finding) -> None:
+def _print_json(finding: DoctorFinding) -> None:
     print_line(json.dumps(asdict(finding)))
 
 
-def _print_text(finding: Finding) -> None:
+def _print_text(finding: DoctorFinding) -> None:
     sign, style = _STATUS_SYMBOLS[finding.status]
     row = Table.grid(padding=(0, 2, 0, 0))
     row.add_column(width=_SUBJECT_WIDTH + 2)
@@ -150,16 +152,19 @@ def _print_text(finding: Finding) -> None:
     subject = Text.assemble((sign, style), " ", (finding.subject, "bold"))
     row.add_row(
         subject,
-        Text(strip_control_characters(finding.message), style="dim" if finding.status is CheckStatus.SKIPPED else ""),
+        Text(
+            strip_control_characters(finding.message),
+            style="dim" if finding.status is DoctorCheckStatus.SKIPPED else "",
+        ),
     )
     if finding.remedy:
         row.add_row("", Text(f"→ {strip_control_characters(finding.remedy)}", style=style))
     print_rendered_table(row)
 
 
-def _print_summary(findings: Sequence[Finding]) -> None:
-    faults = sum(finding.status is CheckStatus.FAULT for finding in findings)
-    warnings = sum(finding.status is CheckStatus.WARNING for finding in findings)
+def _print_summary(findings: Sequence[DoctorFinding]) -> None:
+    faults = sum(finding.status is DoctorCheckStatus.FAULT for finding in findings)
+    warnings = sum(finding.status is DoctorCheckStatus.WARNING for finding in findings)
     print_line()
     if not faults and not warnings:
         print_line("No problems found.")

@@ -17,24 +17,24 @@ from typing import Final
 
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, TaskFailedError, UnavailableError, WarrenerError
-from warrener.core.findings import CheckStatus, Finding, fault, ok, skipped, warning
 from warrener.core.ids import AttemptRef, new_run_id
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.plugins import PluginError
 from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
 from warrener.targets.provider import HOST_SUBJECT, LOCAL_TYPE, TargetProvider, format_command_error, get_target_type
-from warrener.workflow.spec.kinds import SetupSpec
+from warrener.workflow.spec.task_kinds import TargetSetupSpec
 from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
 from warrener_services.cli.formatting.terminal import format_duration, print_stderr
 from warrener_services.job_submission.factory import create_provider, open_cross_site_stager
-from warrener_services.job_submission.launch import wrap_with_setup
+from warrener_services.job_submission.job_builder import wrap_with_setup
 
 _COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is no command $0" >&2; exit 1; }'
 
 
-def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iterator[Finding]:
+def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iterator[DoctorFinding]:
     """Report the accounts under which each target's jobs run, and whether this worker would receive any jobs."""
     subject = "accounts"
     for name, target in targets_config.targets.items():
@@ -52,10 +52,10 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
 
 async def check_applications(
     provider: TargetProvider, name: str, target: TargetSpec, targets_config: TargetsConfig
-) -> AsyncIterator[Finding]:
+) -> AsyncIterator[DoctorFinding]:
     """Check that a target's `init` shell lines succeed, and that each of its applications is installed there."""
     if target.init:
-        result = await provider.run_command(wrap_with_setup(SetupSpec(init=target.init), ["true"]))
+        result = await provider.run_command(wrap_with_setup(TargetSetupSpec(init=target.init), ["true"]))
         if result is None:
             return
         remedy = f"correct targets.{name}.init in the targets file"
@@ -66,7 +66,7 @@ async def check_applications(
         )
     for application, places in targets_config.applications.items():
         if (installed := places.get(name)) is not None:
-            setup = SetupSpec(init=target.init, modules=installed.modules)
+            setup = TargetSetupSpec(init=target.init, modules=installed.modules)
             result = await provider.run_command(
                 wrap_with_setup(setup, ["bash", "-c", _COMMAND_EXISTS_SCRIPT, installed.argv[0]])
             )
@@ -93,7 +93,7 @@ _CLEANUP_TIMEOUT_S: Final = 30.0
 _MAX_OUTPUT_CHARS: Final = 300
 
 
-async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Callable[[str], None]) -> Finding:
+async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Callable[[str], None]) -> DoctorFinding:
     """Run a test job and then clean it up. `on_wait` is called with each new reason why the job is waiting."""
     started = JobHandle(AttemptRef(new_run_id(datetime.now(UTC), 0, SystemRandom()), 0, 1), _TEST_JOB_METADATA)
     began_s = time.monotonic()
@@ -139,7 +139,7 @@ async def _wait_for_test_job(
 
 async def _evaluate_test_job(
     target: Target, started: JobHandle, state: JobFinished | JobLost, took_s: float
-) -> Finding:
+) -> DoctorFinding:
     if isinstance(state, JobLost):
         return fault(
             _TEST_JOB_SUBJECT,
@@ -154,7 +154,7 @@ async def _evaluate_test_job(
     return ok(_TEST_JOB_SUBJECT, f"it ran on {printed} and finished after {format_duration(took_s)}")
 
 
-async def check_target_host(settings: Settings) -> list[Finding]:
+async def check_target_host(settings: Settings) -> list[DoctorFinding]:
     """Check the host on which this worker's jobs run, and its access to other sites, skipping the slow checks."""
     if get_target_type(settings) == LOCAL_TYPE:  # The checks of this host cover the local target.
         return [
@@ -164,7 +164,7 @@ async def check_target_host(settings: Settings) -> list[Finding]:
     return [finding async for finding in check_target(settings, quick=True)]
 
 
-async def check_accounts(settings: Settings) -> list[Finding]:
+async def check_accounts(settings: Settings) -> list[DoctorFinding]:
     """Report the user accounts under which the jobs on each target run."""
     try:
         return list(evaluate_accounts(await _fetch_targets_config(settings), settings))
@@ -174,7 +174,7 @@ async def check_accounts(settings: Settings) -> list[Finding]:
 
 async def check_target(
     settings: Settings, *, quick: bool = False, job_timeout_s: float | None = None
-) -> AsyncIterator[Finding]:
+) -> AsyncIterator[DoctorFinding]:
     """Check a worker's target.
 
     Args:
@@ -195,7 +195,7 @@ async def check_target(
             findings = await provider.check()
             for finding in findings:
                 yield finding
-            if not quick and all(finding.status is not CheckStatus.FAULT for finding in findings):
+            if not quick and all(finding.status is not DoctorCheckStatus.FAULT for finding in findings):
                 async for finding in _check_against_targets_file(provider, job_timeout_s):
                     yield finding
         except UnavailableError as error:
@@ -205,7 +205,7 @@ async def check_target(
             yield fault(HOST_SUBJECT, str(error), remedy)
 
 
-async def _check_other_sites(provider: TargetProvider) -> Sequence[Finding]:
+async def _check_other_sites(provider: TargetProvider) -> Sequence[DoctorFinding]:
     try:
         async with open_cross_site_stager(provider) as stager:
             return [] if stager is None else await stager.check()
@@ -213,7 +213,9 @@ async def _check_other_sites(provider: TargetProvider) -> Sequence[Finding]:
         return [fault("other sites", str(error), "check WARRENER_OTHER_SITES")]
 
 
-async def _check_against_targets_file(provider: TargetProvider, job_timeout_s: float | None) -> AsyncIterator[Finding]:
+async def _check_against_targets_file(
+    provider: TargetProvider, job_timeout_s: float | None
+) -> AsyncIterator[DoctorFinding]:
     settings = provider.settings
     name, targets_config = settings.target or LOCAL_TARGET, EMPTY_TARGETS_CONFIG
     try:
@@ -244,7 +246,7 @@ async def _check_against_targets_file(provider: TargetProvider, job_timeout_s: f
         yield await run_test_job(await provider.create_target(), test_job, job_timeout_s, print_stderr)
 
 
-def _evaluate_target_type(provider: TargetProvider, name: str, target: TargetSpec) -> Iterator[Finding]:
+def _evaluate_target_type(provider: TargetProvider, name: str, target: TargetSpec) -> Iterator[DoctorFinding]:
     """Yield a fault for each part of a target's definition that this worker cannot honour, such as batch options."""
     if target.type not in (None, own_type := get_target_type(provider.settings)):
         message = f"the type of {name} is {target.type}, but this worker's target has the type {own_type}"

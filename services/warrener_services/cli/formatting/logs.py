@@ -13,7 +13,7 @@ from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView
 from warrener.client.sync_client import Client
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import LAST_RUN_NAME
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
 
 Stream = Literal["stdout", "stderr"]

@@ -7,9 +7,9 @@ from datetime import datetime, timedelta, timezone
 
 from warrener.api.schedules import (
     BackfillView,
-    OccurrencePage,
-    OccurrenceView,
     ScheduleDetailView,
+    ScheduleOccurrencePage,
+    ScheduleOccurrenceView,
     ScheduleView,
     UpcomingOccurrenceView,
 )
@@ -112,7 +112,7 @@ def print_upcoming(occurrences: Sequence[UpcomingOccurrenceView], zone: str) -> 
     print_table(("LOGICAL TIME", "IN UTC", "JITTER")[:columns], [row[:columns] for row in rows])
 
 
-def print_history(page: OccurrencePage) -> None:
+def print_history(page: ScheduleOccurrencePage) -> None:
     """Print one page of a schedule's history."""
     if page.occurrences:
         rows = [
@@ -158,11 +158,11 @@ def _format_time_until(moment: datetime) -> str:
     return format_duration((moment - now()).total_seconds())
 
 
-def _format_stored_time(occurrence: OccurrenceView) -> str:
+def _format_stored_time(occurrence: ScheduleOccurrenceView) -> str:
     return occurrence.logical_time.astimezone(timezone(timedelta(seconds=occurrence.offset_s))).isoformat(" ")
 
 
-def _list_occurrence_notes(occurrence: OccurrenceView) -> Iterator[str]:
+def _list_occurrence_notes(occurrence: ScheduleOccurrenceView) -> Iterator[str]:
     if occurrence.backfill is not None:
         yield f"backfill {occurrence.backfill}"
     reason = "triggered" if occurrence.origin_type == "manual" else (occurrence.reason or "").replace("_", " ")

@@ -243,7 +243,7 @@ def format_elapsed(start: datetime | None, end: datetime | None) -> str:
     return "" if start is None else format_duration(((end or now()) - start).total_seconds())
 
 
-class OverloadReporter:
+class OverloadRetryPrinter:
     """Reports submission retries while the gateway is overloaded: the reason once, and the delay each time."""
 
     def __init__(self) -> None:

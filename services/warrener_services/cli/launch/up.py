@@ -20,24 +20,24 @@ from pathlib import Path
 from typing import NamedTuple, TextIO
 
 from warrener.broker.factory import open_broker
-from warrener.client.address import UP_LOCK
 from warrener.client.async_client import AsyncClient
+from warrener.client.gateway_address import UP_LOCK
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, UnavailableError
-from warrener.core.kinds import SERVICE_BY_KIND
+from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.fs.safe_io import close_on_fork
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
+from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.health import OFF
 from warrener.runtime.service import run_until_stopped
-from warrener.runtime.watchdog import monitor_service
 from warrener.worker.executor import EXECUTOR_PROVIDERS, TaskExecutor
 from warrener.worker.functions.worker import Worker
-from warrener.worker.persistence.journal import read_interrupted_attempts
+from warrener.worker.persistence.attempt_journal import read_interrupted_attempts
 from warrener.worker.startup import get_site, run_worker
 from warrener_services.cli.formatting.terminal import print_line, print_stderr
-from warrener_services.cli.launch.apps import load_apps
+from warrener_services.cli.launch.app_loader import load_apps
 
 _MAX_LISTED_ATTEMPTS = 5
 

@@ -30,27 +30,19 @@ from typing import Self
 from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.core.posix import normalize_path
+from warrener.core.shell_and_paths import normalize_path
 from warrener.fs.safe_io import sync_filesystem
-from warrener.fs.site import SiteLayout
+from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.transfers.base import (
-    DirectoryTransfer,
-    FileStatus,
-    Manifest,
-    SourceFile,
+    DirectoryCapableTransfer,
+    DirectoryManifest,
+    SensorFileStatus,
     TransferContext,
     TransferredFile,
+    TransferSourceFile,
 )
-from warrener.transfers.directories import (
-    PLACEHOLDER_NAME,
-    DirectoryEntry,
-    get_base_dir,
-    get_entry_kind,
-    join_location,
-    list_matching_files,
-)
-from warrener.transfers.paths import (
+from warrener.transfers.confined_paths import (
     READ_ONLY_PREFIX,
     ConfinedPath,
     confine_path,
@@ -58,10 +50,18 @@ from warrener.transfers.paths import (
     open_parent_dir,
     open_source,
 )
+from warrener.transfers.directory_listing import (
+    PLACEHOLDER_NAME,
+    DirectoryEntry,
+    get_base_dir,
+    get_entry_kind,
+    join_location,
+    list_matching_files,
+)
 from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
 
 
-class LocalTransfer(DirectoryTransfer):
+class LocalTransfer(DirectoryCapableTransfer):
     """The base class for reading and writing files on this host. Subclasses map locations to paths."""
 
     is_remote = False
@@ -70,25 +70,27 @@ class LocalTransfer(DirectoryTransfer):
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
         """Return the local path for a location. Raise `TaskFailedError` (cause `REJECTED`) if access is not allowed."""
 
-    def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
+    def open(self, location: str) -> AbstractAsyncContextManager[TransferSourceFile]:
         return open_local_source(self.resolve(location), location)
 
-    async def store(self, source: SourceFile, location: str) -> TransferredFile:
+    async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
         return await receive_file(source, self.resolve(location, writing=True))
 
-    async def store_staged(self, source: SourceFile, location: str) -> TransferredFile:
+    async def store_staged(self, source: TransferSourceFile, location: str) -> TransferredFile:
         return await receive_file(source, self.resolve(location, writing=True), staged=True)
 
-    async def stat(self, location: str) -> FileStatus | None:
+    async def stat(self, location: str) -> SensorFileStatus | None:
         found = await run_in_thread(_stat, self.resolve(location))
         if found is None:
             return None
-        return FileStatus(stat.S_ISDIR(found.st_mode), found.st_size, str(found.st_mtime_ns))
+        return SensorFileStatus(stat.S_ISDIR(found.st_mode), found.st_size, str(found.st_mtime_ns))
 
-    async def build_manifest(self, location: str) -> Manifest:
+    async def build_manifest(self, location: str) -> DirectoryManifest:
         directory = get_base_dir(location)
         try:
-            return Manifest(directory, await list_matching_files(partial(self._list_directory, directory), location))
+            return DirectoryManifest(
+                directory, await list_matching_files(partial(self._list_directory, directory), location)
+            )
         except OSError as error:
             raise build_transfer_error(
                 _set_error_path(error, self.resolve(directory + PLACEHOLDER_NAME).path.parent), location, None
@@ -117,7 +119,7 @@ class LocalTransfer(DirectoryTransfer):
         )
 
 
-class RunDirectory(LocalTransfer):
+class RunDirectoryTransfer(LocalTransfer):
     """Reads and writes the files in one run's directory. Locations are paths relative to that directory."""
 
     def __init__(self, site: SiteLayout, directory: Path) -> None:
@@ -132,7 +134,7 @@ class RunDirectory(LocalTransfer):
 
 
 @dataclass(frozen=True)
-class FileTransfer(LocalTransfer):
+class FileUrlTransfer(LocalTransfer):
     """Accesses the file systems that are mounted on this host, through `file:` URLs.
 
     Attributes:
@@ -165,7 +167,7 @@ class FileTransfer(LocalTransfer):
         if host and "{{" not in host:
             raise ValueError(f"{url[:80]} refers to the host {host[:40]!r}; write file:{host[:40]}/… or file:/path")
 
-    def for_run(self, run_dir: ConfinedPath) -> FileTransfer:
+    def for_run(self, run_dir: ConfinedPath) -> FileUrlTransfer:
         return replace(self, site_dirs=(*self.site_dirs, run_dir))
 
     def normalize_destination(self, location: str) -> str:
@@ -229,12 +231,14 @@ def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:
 
 
 @asynccontextmanager
-async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | None = None) -> AsyncIterator[SourceFile]:
+async def open_local_source(
+    file: ConfinedPath, name: str, to: ConfinedPath | None = None
+) -> AsyncIterator[TransferSourceFile]:
     """Open a local file for reading, as the source of a transfer. `name` and `to` are only used in messages."""
     try:
         async with acquire_in_thread(lambda: open_source(file), os.close) as descriptor:
             file_stat = os.fstat(descriptor)
-            yield SourceFile(
+            yield TransferSourceFile(
                 name,
                 partial(_iter_chunks, descriptor),
                 size_bytes=file_stat.st_size,

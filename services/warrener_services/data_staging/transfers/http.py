@@ -17,7 +17,7 @@ import httpx
 
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
 from warrener.transfers.address_checks import Resolver, resolve_host
-from warrener.transfers.base import SourceFile, Transfer, TransferContext
+from warrener.transfers.base import Transfer, TransferContext, TransferSourceFile
 from warrener.transfers.http import MAX_REDIRECTS, get_redirect_url, parse_url, redact_url, send_checked
 
 T = TypeVar("T")
@@ -57,12 +57,14 @@ class HttpTransfer(Transfer):
         return cls(context.settings.stage_hosts)
 
     @asynccontextmanager
-    async def open(self, location: str) -> AsyncIterator[SourceFile]:
+    async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
         url = parse_url(location)
         try:
             async with self._open_response(url) as response:
                 size_bytes = self._get_content_length(response, url)
-                yield SourceFile(redact_url(url), partial(self._iter_chunks, response, url), size_bytes, seekable=False)
+                yield TransferSourceFile(
+                    redact_url(url), partial(self._iter_chunks, response, url), size_bytes, seekable=False
+                )
         except httpx.HTTPError as error:
             raise self._build_error(error, url) from error
 

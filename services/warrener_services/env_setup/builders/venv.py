@@ -13,7 +13,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.environments.base import BuildContext, BuildPlan, EnvironmentBuilder, EnvironmentRequest
+from warrener.environments.base import (
+    EnvironmentBuildContext,
+    EnvironmentBuilder,
+    EnvironmentBuildPlan,
+    EnvironmentRequest,
+)
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener_services.env_setup.builders.interpreter import PythonInterpreter, find_python
@@ -114,16 +119,18 @@ class VenvBuilder(EnvironmentBuilder):
         if not _REQUIREMENT_PATTERN.fullmatch(requirement):
             raise ValueError(f"{requirement[:80]!r} is not a requirement such as numpy==2.1.3")
 
-    async def plan(self, request: EnvironmentRequest) -> BuildPlan:
+    async def plan(self, request: EnvironmentRequest) -> EnvironmentBuildPlan:
         python = await find_python(request.python, self._environ, self._python)
-        return BuildPlan(
+        return EnvironmentBuildPlan(
             platform=python.platform,
             install=partial(self._install, request, python),
             python="bin/python",
             site_packages=f"lib/python{python.minor}/site-packages",
         )
 
-    async def _install(self, request: EnvironmentRequest, python: PythonInterpreter, build: BuildContext) -> None:
+    async def _install(
+        self, request: EnvironmentRequest, python: PythonInterpreter, build: EnvironmentBuildContext
+    ) -> None:
         uv, directory = self._find_uv(), build.directory
         if uv is None and not python.has_ensurepip:
             raise TaskFailedError(

@@ -8,24 +8,24 @@ from __future__ import annotations
 import re
 from functools import partial
 
-from warrener.api.data import CallbackRequest, CallbackResponse
+from warrener.api.datasets_and_events import TaskCallbackRequest, TaskCallbackResponse
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import FINAL_TASK_STATES, WaitType
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType
 from warrener.db.base import Transaction
-from warrener.db.rows.diagnostics import StaleReportRow
-from warrener.db.rows.events import WaitRow
+from warrener.db.rows.events import TaskWaitRow
+from warrener.db.rows.logs_and_messages import StaleReportRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.conditions import (
-    CallbackCondition,
-    load_only_condition,
-)
 from warrener.events.journal import EventJournal
 from warrener.events.topics import (
     compute_short_digest,
     format_deferred_topic,
     format_wait_name,
+)
+from warrener.events.wait_conditions import (
+    CallbackCondition,
+    load_only_condition,
 )
 from warrener.external.base import validate_output
 from warrener.messages.signing import is_same_token
@@ -50,7 +50,7 @@ async def check_token(gateway: GatewayContext, token: str) -> None:
     await gateway.read(lambda tx: _find_task_by_token(tx, token))
 
 
-async def handle_callback(gateway: GatewayContext, token: str, request: CallbackRequest) -> CallbackResponse:
+async def handle_callback(gateway: GatewayContext, token: str, request: TaskCallbackRequest) -> TaskCallbackResponse:
     """Store the result that an external system has sent for a deferred task, which its callback token identifies.
 
     Only the first result for a token is stored. An unknown token raises `NotFoundError`.
@@ -70,25 +70,25 @@ def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
     raise NotFoundError("no task has this callback token; pass the complete token that `warrener tasks defer` printed")
 
 
-def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackResponse:
+def _store_callback(token: str, body: str, journal: EventJournal) -> TaskCallbackResponse:
     row, is_current = _find_task_by_token(journal.tx, token)
     name, key = format_deferred_topic(row.ref), compute_short_digest(token)
     if journal.rows.entries.count(1, topic=name, key=key):
-        return CallbackResponse(result="duplicate")
+        return TaskCallbackResponse(result="duplicate")
     journal.append(name, key, body)
     journal.changed_keys.add((name, key))
-    wait = journal.rows.waits.get_one(format_wait_name(row.ref, WaitType.CALLBACK))
+    wait = journal.rows.waits.get_one(format_wait_name(row.ref, DeferredWaitType.CALLBACK))
     if is_current and _can_accept(wait, key):
-        return CallbackResponse(result="accepted")
+        return TaskCallbackResponse(result="accepted")
     journal.changes.attempts.stale_reports.append(
         StaleReportRow(
             row.run, row.n, row.attempt, "callback", "the callback arrived too late", body[:16_384], journal.now
         )
     )
-    return CallbackResponse(result="late")
+    return TaskCallbackResponse(result="late")
 
 
-def _can_accept(wait: WaitRow | None, key: str) -> bool:
+def _can_accept(wait: TaskWaitRow | None, key: str) -> bool:
     """Return whether a task can still accept the callback whose token has the digest `key`.
 
     It can if it has not started waiting for that callback yet, or if it is waiting and is not being cancelled.

@@ -6,26 +6,26 @@ import json
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
-from warrener.api.data import (
-    ApplySourcesRequest,
-    ApplySourcesResponse,
+from warrener.api.datasets_and_events import (
+    ApplyEventSourcesRequest,
+    ApplyEventSourcesResponse,
     ConsumerAction,
-    ConsumerActionRequest,
     ConsumerType,
-    ConsumerView,
-    DeliveryView,
+    EventConsumerActionRequest,
+    EventConsumerView,
+    EventDeliveryView,
 )
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, sanitize_for_storage
 from warrener.core.json_utils import Json
-from warrener.core.validation import format_problems
+from warrener.core.validation_messages import format_problems
 from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import ConsumerRow, DeliveryOutcome
+from warrener.db.rows.events import EventConsumerRow, EventDeliveryOutcome
 from warrener.db.rows.schedules import build_schedule_name
-from warrener.events.graph import link_source
 from warrener.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_source_topic, format_topic, get_display_name
+from warrener.events.workflow_links import link_source
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.schedule import validate_templated_params
 from warrener.workflow.spec.triggers import MAX_SOURCES
@@ -41,7 +41,7 @@ def build_consumer_name(consumer_type: ConsumerType, project: str, name: str) ->
     return format_source_topic(name) if consumer_type == "source" else format_topic("trigger", project, name)
 
 
-def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
+def get_consumer(rows: EventQueries, name: str) -> EventConsumerRow:
     """Return the row of an event source or data trigger. Raise `NotFoundError` if it does not exist."""
     if (row := rows.consumers.get_one(name)) is not None:
         return row
@@ -57,7 +57,7 @@ def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
     )
 
 
-def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
+def build_consumer_view(rows: EventQueries, row: EventConsumerRow) -> EventConsumerView:
     """Build the API view of an event source or data trigger, with its counts of unread and processed events."""
     links = rows.links.list_where_in("name", [row.name], role="consumes")
     lag = sum(
@@ -67,14 +67,14 @@ def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
         item: rows.deliveries.count(MAX_RESPONSE_ITEMS, consumer=row.name, outcome=item) for item in PENDING_OUTCOMES
     }
     counts = {name: number for name, number in {**json.loads(row.counts), **counts}.items() if number}
-    return ConsumerView.from_row(
+    return EventConsumerView.from_row(
         row, name=get_display_name(row.name), rule=json.loads(row.rule), counts=counts, lag=lag
     )
 
 
 def list_deliveries(
     rows: EventQueries, name: str, outcome: str | None, before: int | None, limit: int
-) -> list[DeliveryView]:
+) -> list[EventDeliveryView]:
     """Return the latest events of an event source or data trigger, each with the outcome of processing it.
 
     Raise `NotFoundError` if the source or trigger does not exist.
@@ -90,11 +90,13 @@ def list_deliveries(
             else "{dataset}/{partition} v{version}".format(**body["value"]).replace("/ ", " ")
         )
         event = sanitize_for_storage(text if limit == 1 else text[:_PREVIEW_CHARS])
-        found.append(DeliveryView.from_row(item, event=event))
+        found.append(EventDeliveryView.from_row(item, event=event))
     return found
 
 
-def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, request: ConsumerActionRequest) -> int:
+def control_consumer(
+    journal: EventJournal, name: str, action: ConsumerAction, request: EventConsumerActionRequest
+) -> int:
     """Pause or resume an event source or trigger, or replay or discard its dead letters. Return the change count.
 
     Raises:
@@ -105,7 +107,7 @@ def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, r
     rows.consumers.put(row._replace(due_at=None if row.paused_at else journal.now))
     if action in ("pause", "resume"):
         return int(row != old)
-    filters = {"consumer": name, "outcome": DeliveryOutcome.DEAD}
+    filters = {"consumer": name, "outcome": EventDeliveryOutcome.DEAD}
     dead = (
         rows.deliveries.list_where_in("offset", request.offsets, **filters)
         if request.offsets
@@ -115,7 +117,7 @@ def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, r
         raise NotFoundError(
             f"event {min(others)} is not a dead letter of {get_display_name(name)}; nothing was changed"
         )
-    outcome = DeliveryOutcome.REPLAYED if action == "replay" else DeliveryOutcome.DROPPED
+    outcome = EventDeliveryOutcome.REPLAYED if action == "replay" else EventDeliveryOutcome.DROPPED
     rows.deliveries.put(
         *(item._replace(outcome=outcome, detail=f"{action}ed by {request.by}: {item.detail}") for item in dead)
     )
@@ -125,8 +127,8 @@ def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, r
 
 
 def apply_sources(
-    journal: EventJournal, rules: Mapping[str, Json], request: ApplySourcesRequest
-) -> ApplySourcesResponse:
+    journal: EventJournal, rules: Mapping[str, Json], request: ApplyEventSourcesRequest
+) -> ApplyEventSourcesResponse:
     """Create or update event sources. Raise `ConflictError` if that would exceed the maximum number of sources."""
     old = {
         get_display_name(item.name): json.loads(item.rule)
@@ -143,7 +145,7 @@ def apply_sources(
             f"{name}: {message}; until this is fixed, its events become dead letters"
             for message in _check_source_workflow(journal.tx, rule)
         ]
-    return ApplySourcesResponse(changes=lines, warnings=warnings)
+    return ApplyEventSourcesResponse(changes=lines, warnings=warnings)
 
 
 def _check_source_workflow(tx: Transaction, rule: Json) -> Sequence[str]:

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import structlog
 
-from warrener.api.data import StoredEventsResponse
-from warrener.broker.base import Delivery
+from warrener.api.datasets_and_events import StoredEventsResponse
+from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import get_ingest_queue
 from warrener.core.errors import (
     ForgedMessageError,
@@ -47,7 +47,7 @@ _BAD_SIGNATURE_MESSAGE = (
 )
 
 
-class RawEvent(NamedTuple):
+class IncomingEvent(NamedTuple):
     """An external event as it was received. It is a duplicate if an event with the same `id` is still stored."""
 
     body: bytes
@@ -56,7 +56,7 @@ class RawEvent(NamedTuple):
 
 
 async def store_events(
-    gateway: GatewayContext, source: str, events: Sequence[RawEvent], *, enforce_size: bool = True
+    gateway: GatewayContext, source: str, events: Sequence[IncomingEvent], *, enforce_size: bool = True
 ) -> StoredEventsResponse:
     """Store incoming events of an event source in the event journal, and return their offsets after the commit.
 
@@ -88,7 +88,9 @@ async def store_events(
     return stored
 
 
-def _append_events(name: str, events: Sequence[RawEvent], backlog: int, journal: EventJournal) -> StoredEventsResponse:
+def _append_events(
+    name: str, events: Sequence[IncomingEvent], backlog: int, journal: EventJournal
+) -> StoredEventsResponse:
     after, first = get_consumer(journal.rows, name).offset, journal.offset
     if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
         message = (
@@ -142,7 +144,7 @@ async def receive_webhook(
     key = _build_event_key(format_source_topic(source), event_id)
     if stored := await gateway.read(lambda tx: tx.events.entries.list_where_in("key", [key])):
         return StoredEventsResponse(offsets=[stored[0].offset], new=0)
-    return await store_events(gateway, source, [RawEvent(body, event_id, headers)])
+    return await store_events(gateway, source, [IncomingEvent(body, event_id, headers)])
 
 
 async def _verify_webhook(gateway: GatewayContext, source: str, body: bytes, headers: Mapping[str, str]) -> str:
@@ -163,8 +165,8 @@ async def _verify_webhook(gateway: GatewayContext, source: str, body: bytes, hea
 async def consume_source(gateway: GatewayContext, source: str) -> None:
     """Store the events from a source's AMQP queue until cancelled."""
 
-    async def handle_batch(deliveries: Sequence[Delivery]) -> None:
-        events = [RawEvent(item.body, item.message_id, item.headers) for item in deliveries]
+    async def handle_batch(deliveries: Sequence[BrokerDelivery]) -> None:
+        events = [IncomingEvent(item.body, item.message_id, item.headers) for item in deliveries]
         batch_size = max(1, _MAX_BATCH_BYTES // max(1, *(len(item.body) for item in events)))
         while events:
             try:

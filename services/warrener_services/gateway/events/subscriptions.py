@@ -16,7 +16,7 @@ from functools import partial
 
 from sse_starlette import ServerSentEvent
 
-from warrener.api.data import EventPage, SubscriptionRequest, SubscriptionView
+from warrener.api.datasets_and_events import SubscriptionEventPage, SubscriptionRequest, SubscriptionView
 from warrener.broker.base import Message
 from warrener.broker.topology import EVENTS_EXCHANGE, get_subscription_queue
 from warrener.core.errors import (
@@ -31,7 +31,7 @@ from warrener.core.ids import new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import SubscriptionRow
+from warrener.db.rows.events import EventSubscriptionRow
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
 from warrener.events.topics import get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
@@ -46,7 +46,7 @@ _MAX_LISTENERS = 100
 _KEEPALIVE_S = 15.0
 
 
-def build_subscription_view(row: SubscriptionRow) -> SubscriptionView:
+def build_subscription_view(row: EventSubscriptionRow) -> SubscriptionView:
     """Build the API view of a subscription. The path of its webhook URL is hidden, because it may be a secret."""
     rule = json.loads(row.rule)
     if "webhook" in rule:
@@ -54,7 +54,7 @@ def build_subscription_view(row: SubscriptionRow) -> SubscriptionView:
     return SubscriptionView(name=get_display_name(row.name), rule=rule, offset=row.offset, error=row.message)
 
 
-def get_subscription(rows: EventQueries, name: str) -> SubscriptionRow:
+def get_subscription(rows: EventQueries, name: str) -> EventSubscriptionRow:
     """Return a subscription's row. Raise `NotFoundError` if it does not exist."""
     if (row := rows.subscriptions.get_one(name)) is None:
         raise NotFoundError(
@@ -63,7 +63,7 @@ def get_subscription(rows: EventQueries, name: str) -> SubscriptionRow:
     return row
 
 
-def subscribe(journal: EventJournal, project: str, name: str, request: SubscriptionRequest) -> SubscriptionRow:
+def subscribe(journal: EventJournal, project: str, name: str, request: SubscriptionRequest) -> EventSubscriptionRow:
     """Create a subscription, or update an existing one while keeping its events.
 
     Raises:
@@ -75,12 +75,12 @@ def subscribe(journal: EventJournal, project: str, name: str, request: Subscript
         raise ConflictError(
             f"an installation can have at most {MAX_SUBSCRIPTIONS} subscriptions; several clients can share one"
         )
-    row = old._replace(rule=rule) if old else SubscriptionRow(name, project, rule, journal.offset, journal.offset)
+    row = old._replace(rule=rule) if old else EventSubscriptionRow(name, project, rule, journal.offset, journal.offset)
     rows.put(row)
     return row
 
 
-def read_event_page(rows: EventQueries, name: str, after: int | None) -> EventPage:
+def read_event_page(rows: EventQueries, name: str, after: int | None) -> SubscriptionEventPage:
     """Return a page of the events after an offset, or of the oldest events if `after` is `None`.
 
     Raises:
@@ -104,12 +104,14 @@ def read_event_page(rows: EventQueries, name: str, after: int | None) -> EventPa
         for offset, line in enumerate(lines, entry.offset - len(lines) + 1):
             if offset > after and (size := size + len(line)) < _MAX_PAGE_CHARS:
                 events.append({**json.loads(line), "offset": offset})
-    return EventPage(
+    return SubscriptionEventPage(
         subscription=get_display_name(name), events=events, offset=events[-1]["offset"] if events else after
     )
 
 
-async def poll_event_page(gateway: GatewayContext, name: str, after: int | None, wait_s: float) -> EventPage:
+async def poll_event_page(
+    gateway: GatewayContext, name: str, after: int | None, wait_s: float
+) -> SubscriptionEventPage:
     """Wait up to `wait_s` seconds for events, and return a page like `read_event_page`.
 
     Raises:
@@ -132,7 +134,9 @@ async def poll_event_page(gateway: GatewayContext, name: str, after: int | None,
         streams.listeners -= 1
 
 
-async def stream_events(gateway: GatewayContext, name: str, page: EventPage) -> AsyncIterator[ServerSentEvent]:
+async def stream_events(
+    gateway: GatewayContext, name: str, page: SubscriptionEventPage
+) -> AsyncIterator[ServerSentEvent]:
     """Yield server-sent events, starting with `page`. On any error the stream ends, and the client resumes it."""
     with suppress(InvalidRequestError, UnavailableError):
         while not gateway.streams.closed:
@@ -193,7 +197,9 @@ async def push_page(gateway: GatewayContext, http: RestrictedHttpClient, name: s
     return 0
 
 
-async def _send_page(gateway: GatewayContext, http: RestrictedHttpClient, row: SubscriptionRow, body: bytes) -> None:
+async def _send_page(
+    gateway: GatewayContext, http: RestrictedHttpClient, row: EventSubscriptionRow, body: bytes
+) -> None:
     rule = json.loads(row.rule)
     if "webhook" not in rule:
         queue = get_subscription_queue(row.project, get_display_name(row.name))
@@ -208,7 +214,7 @@ async def _send_page(gateway: GatewayContext, http: RestrictedHttpClient, row: S
         raise InvalidRequestError(f"the webhook returned HTTP {response.status}")
 
 
-def _acquire_lease(name: str, holder: str, journal: EventJournal) -> SubscriptionRow | None:
+def _acquire_lease(name: str, holder: str, journal: EventJournal) -> EventSubscriptionRow | None:
     row = get_subscription(journal.rows, name)
     if row.holder != holder and row.due_at is not None and journal.now < row.due_at <= journal.now + 2 * _LEASE:
         return None
@@ -244,7 +250,7 @@ def unsubscribe(name: str, journal: EventJournal) -> None:
     _resolve_alerts(journal, row, "was removed")
 
 
-def _resolve_alerts(journal: EventJournal, row: SubscriptionRow, message: str) -> None:
+def _resolve_alerts(journal: EventJournal, row: EventSubscriptionRow, message: str) -> None:
     if row.faults >= _ALERT_AFTER_FAULTS:
         journal.add_alert(_build_alert(row, message, resolved=True))
     # Nothing has been pushed since events were dropped, so the data loss alert is still open.
@@ -253,7 +259,7 @@ def _resolve_alerts(journal: EventJournal, row: SubscriptionRow, message: str) -
 
 
 def _build_alert(
-    row: SubscriptionRow, message: str, kind: AlertKind = AlertKind.SUBSCRIBER_DOWN, *, resolved: bool = False
+    row: EventSubscriptionRow, message: str, kind: AlertKind = AlertKind.SUBSCRIBER_DOWN, *, resolved: bool = False
 ) -> Alert:
     text, suggested_command = (
         f"The subscription {get_display_name(row.name)} {message}.",

@@ -30,7 +30,7 @@ _PREFIX = "whsec_"
 _MIN_KEY_BYTES = 16
 
 
-class BodyHmacSigner:
+class WebhookBodySigner:
     """Signs only the body, for peers that do not support signed timestamps."""
 
     def __init__(self, key: bytes) -> None:
@@ -72,14 +72,14 @@ class StandardWebhookSigner:
         return None if "." in headers[_ID_HEADER] else headers[_ID_HEADER]
 
 
-async def load_webhook_signer(gateway: GatewayContext, secret: str) -> BodyHmacSigner | StandardWebhookSigner:
+async def load_webhook_signer(gateway: GatewayContext, secret: str) -> WebhookBodySigner | StandardWebhookSigner:
     """Return the signer for a named secret. Raise `InvalidRequestError` if the secret is unreadable or invalid."""
     try:
         value = await asyncio.to_thread(read_secret, secret, gateway.secrets, "gateway")
     except TaskFailedError as error:
         raise InvalidRequestError(str(error)) from error
     if not value.startswith(_PREFIX):
-        return BodyHmacSigner(os.fsencode(value))
+        return WebhookBodySigner(os.fsencode(value))
     with suppress(ValueError):
         if len(key := b64decode(f"{value.removeprefix(_PREFIX)}==")) >= _MIN_KEY_BYTES:
             return StandardWebhookSigner(key)

@@ -13,22 +13,22 @@ from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import MAP_GROUP_SUFFIX, TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition, WaitType
+from warrener.core.task_kinds import MAP_GROUP_SUFFIX, TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition
 from warrener.db.base import Transaction
-from warrener.db.rows.events import WaitRow
-from warrener.db.rows.maps import MapRow
+from warrener.db.rows.events import TaskWaitRow
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, TaskRow, is_active
-from warrener.events.conditions import (
+from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, is_active
+from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
+from warrener.events.wait_conditions import (
     load_conditions,
 )
-from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
-from warrener_services.gateway.formatting import (
+from warrener_services.gateway.explanation_formatting import (
     format_duration,
     format_list,
     format_one_line,
@@ -48,8 +48,8 @@ class RunExplanationContext:
     """
 
     full_groups: Mapping[str, Sequence[TaskRow]] = field(default_factory=dict)
-    maps: Mapping[TaskRef, MapRow] = field(default_factory=dict)
-    waits: Mapping[str, WaitRow] = field(default_factory=dict)
+    maps: Mapping[TaskRef, MapTaskRow] = field(default_factory=dict)
+    waits: Mapping[str, TaskWaitRow] = field(default_factory=dict)
     circuits: Mapping[str | None, Circuit] = field(default_factory=dict)
 
     def describe_open_circuit(self, task: TaskRow) -> str | None:
@@ -57,13 +57,15 @@ class RunExplanationContext:
         circuit = self.circuits.get(get_circuit_name(task.task_queue))
         return circuit.describe_block_reason() if circuit is not None and circuit.opened_at else None
 
-    def get_wait(self, task: TaskRow, wait_type: WaitType | None) -> WaitRow | None:
+    def get_wait(self, task: TaskRow, wait_type: DeferredWaitType | None) -> TaskWaitRow | None:
         return None if wait_type is None else self.waits.get(format_wait_name(task.ref, wait_type))
 
     def describe_past_waits(self, task: TaskRow) -> str:
         """Return sentences on what a task waited for before it ran (`awaits` or a cache lookup), or an empty string."""
-        await_wait, cache_wait = (self.get_wait(task, wait_type) for wait_type in (WaitType.AWAITS, WaitType.CACHE))
-        if not task.attempt or (task.state is TaskState.DEFERRED and task.wait_type is not WaitType.CALLBACK):
+        await_wait, cache_wait = (
+            self.get_wait(task, wait_type) for wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE)
+        )
+        if not task.attempt or (task.state is TaskState.DEFERRED and task.wait_type is not DeferredWaitType.CALLBACK):
             return ""
         return (f" It waited for {await_wait.message}." if await_wait else "") + (
             f" Cache lookup: {cache_wait.message}." if cache_wait and cache_wait.message != task.message else ""
@@ -114,7 +116,7 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
     task: TaskRow,
     run: RunRow,
     upstream: Sequence[TaskRow],
-    attempts: Sequence[AttemptRow],
+    attempts: Sequence[EndedAttemptRow],
     context: RunExplanationContext,
     now: datetime,
 ) -> str:
@@ -172,11 +174,11 @@ def _explain_pause(run: RunRow, now: datetime) -> str:
     )
 
 
-def _explain_delay(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime) -> str:
+def _explain_delay(task: TaskRow, attempts: Sequence[EndedAttemptRow], now: datetime) -> str:
     if task.due_at is None:
         return ""
     policy, until = task.policy, f"It is waiting until {format_time(task.due_at, now)}"
-    if attempts and attempts[-1].transition in (Transition.REPEAT, Transition.REQUEUE):
+    if attempts and attempts[-1].transition in (TaskTransition.REPEAT, TaskTransition.REQUEUE):
         return f"{until} {_explain_repeat(task, attempts[-1])}."
     if task.tries:
         return (
@@ -187,7 +189,7 @@ def _explain_delay(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime)
     return f"{until}." if task.due_at > now else ""
 
 
-def _explain_repeat(task: TaskRow, last: AttemptRow) -> str:
+def _explain_repeat(task: TaskRow, last: EndedAttemptRow) -> str:
     policy = task.policy
     if policy.continue_exit and last.exit_code == policy.continue_exit:
         return "to resume from its checkpoint"
@@ -199,7 +201,7 @@ def _explain_repeat(task: TaskRow, last: AttemptRow) -> str:
     )
 
 
-def _explain_last_failure(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
+def _explain_last_failure(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
     failed = next((item for item in reversed(attempts) if item.cause is not None), None)
     cause = failed.cause if failed else task.cause
     code = failed.exit_code if failed else task.exit_code
@@ -271,7 +273,7 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext,
             "It is waiting for someone to provide input: "
             f"`{command}{answer_flags}`{_explain_approval_timeout(task, now)}."
         )
-    if task.wait_type is WaitType.APPROVAL:
+    if task.wait_type is DeferredWaitType.APPROVAL:
         return f"It is waiting for approval: `{command}`{_explain_approval_timeout(task, now)}."
     return _explain_map(task, run, context, now)
 
@@ -298,7 +300,7 @@ def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:
     return f"; if nobody responds, it {consequence} at {format_time(task.due_at, now)}"
 
 
-def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunExplanationContext) -> str:
+def _explain_next_item(task: TaskRow, run: RunRow, items: MapTaskRow, context: RunExplanationContext) -> str:
     fields = task.for_each
     if items.created >= items.size:
         return "It finishes when the last one does."

@@ -15,22 +15,22 @@ from functools import cache, cached_property
 from warrener.api.admin import FairShareView
 from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.suspensions import SuspensionKey, Suspensions, list_worker_suspension_keys
+from warrener.db.rows.suspensions import PausesAndDrains, SuspensionKey, list_worker_suspension_keys
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import compute_decay, get_share_weight
-from warrener.scheduling.placement.capacity import (
+from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, itemize_cost_ms
+from warrener.scheduling.placement.greedy_placement import (
     ExpectedRelease,
     choose_reserved_worker,
     compute_vacancy,
     estimate_p95_duration_s,
     get_max_remaining_s,
 )
-from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, itemize_cost_ms
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.scheduling_policy import SchedulingPolicy
@@ -40,7 +40,7 @@ from warrener.workflow.worker_matching import (
     count_mismatches,
     explain_no_match,
 )
-from warrener_services.gateway.formatting import format_list, format_since, format_time
+from warrener_services.gateway.explanation_formatting import format_list, format_since, format_time
 from warrener_services.gateway.queries.workers import build_placement_nodes, build_worker_views, describe_planned_drain
 
 _MAX_COUNTED_AHEAD = 1_000
@@ -343,7 +343,7 @@ class PlacementExplainer:
         return self.tx.tasks.list_ready_queues([row.shard for row in self.tx.shards.list_all()])
 
     @cached_property
-    def _suspensions(self) -> Suspensions:
+    def _suspensions(self) -> PausesAndDrains:
         return self.tx.suspensions.load(self.now)
 
     @cached_property

@@ -11,18 +11,18 @@ from datetime import datetime, timedelta
 
 from warrener.api.admin import LimitView, WorkerView
 from warrener.api.tasks import TaskExplanationView
-from warrener.core.kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import SCHEDULE_ORIGIN
-from warrener.db.rows.tasks import AttemptRow, TaskRow, list_failed_tries
+from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
-from warrener.messages.usage import ProgressSnapshot
+from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
-from warrener.workflow.planning.submission import format_concurrency_full
-from warrener.workflow.spec.external import LAUNCH_FUNCTION
+from warrener.workflow.planning.run_admission import format_concurrency_full
+from warrener.workflow.spec.external_jobs import LAUNCH_FUNCTION
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.gateway.explain.blocked_tasks import (
     RunExplanationContext,
@@ -32,7 +32,7 @@ from warrener_services.gateway.explain.blocked_tasks import (
     load_run_explanation_context,
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
-from warrener_services.gateway.formatting import (
+from warrener_services.gateway.explanation_formatting import (
     MAX_LISTED_NAMES,
     format_duration,
     format_list,
@@ -75,7 +75,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
     task: TaskRow,
     run: RunRow,
     upstream: Sequence[TaskRow],
-    attempts: Sequence[AttemptRow],
+    attempts: Sequence[EndedAttemptRow],
     workers: Sequence[WorkerView],
     now: datetime,
     *,
@@ -436,7 +436,7 @@ def _explain_dispatched(task: TaskRow, now: datetime) -> str:
 
 def _explain_running(
     task: TaskRow,
-    attempts: Sequence[AttemptRow],
+    attempts: Sequence[EndedAttemptRow],
     workers: Sequence[WorkerView],
     now: datetime,
     progress: ProgressSnapshot | None,
@@ -453,7 +453,7 @@ def _explain_running(
     )
 
 
-def _format_timeout(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
+def _format_timeout(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
     policy = task.policy
     if policy.timeout_s is None:
         return ""

@@ -42,19 +42,19 @@ class TokenAuthenticator:
         return len(given) == 1 and any(hmac.compare_digest(given[0], expected) for expected in self._expected)
 
 
-class Role(StrEnum):
+class CallerRole(StrEnum):
     """A set of permissions that a caller can have."""
 
     ADMIN = "admin"  # May do everything, on behalf of any owner.
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
+class ApiCaller:
     """The identity of an authenticated client."""
 
     project: str
-    roles: frozenset[Role]
+    roles: frozenset[CallerRole]
 
 
-TOKEN_HOLDER = Caller(DEFAULT_PROJECT, frozenset({Role.ADMIN}))
+TOKEN_HOLDER = ApiCaller(DEFAULT_PROJECT, frozenset({CallerRole.ADMIN}))
 """Any client that has the gateway's token. This version has no other kind of caller."""

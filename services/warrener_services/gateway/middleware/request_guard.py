@@ -21,8 +21,8 @@ from starlette.routing import BaseRoute, Match
 from warrener.api.base import API_PREFIX
 from warrener.core.errors import OverloadedError
 from warrener.workflow.spec.triggers import MAX_EVENT_BYTES
-from warrener_services.gateway.middleware.admission_control import AdmissionController, RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter, RejectedRequestLogger
 
 Scope = MutableMapping[str, Any]
 AsgiMessage = MutableMapping[str, Any]
@@ -78,13 +78,13 @@ class RequestGuardMiddleware:
         app: AsgiApp,
         *,
         tokens: TokenAuthenticator,
-        rejections: RejectionLogger,
+        rejections: RejectedRequestLogger,
         open_routes: Sequence[BaseRoute] = (),
     ) -> None:
         self._app, self._tokens, self._rejections = app, tokens, rejections
-        self._admission = AdmissionController()
+        self._admission = ConcurrentRequestLimiter()
         self._open_routes = open_routes
-        self._anonymous_admission = AdmissionController(
+        self._anonymous_admission = ConcurrentRequestLimiter(
             requests=_MAX_ANONYMOUS_REQUESTS, size_bytes=_MAX_ANONYMOUS_REQUESTS * MAX_EVENT_BYTES
         )
 

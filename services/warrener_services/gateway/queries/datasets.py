@@ -7,23 +7,23 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.data import DatasetDetailView, DatasetView, LineageDirection, PartitionView
+from warrener.api.datasets_and_events import DatasetDetailView, DatasetVersionView, DatasetView, LineageDirection
 from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
-from warrener.core.validation import suggest_name
+from warrener.core.validation_messages import suggest_name
 from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import DatasetRow, DatasetVersionRow
 from warrener.events.datasets import get_version_path
 from warrener.events.topics import get_display_name, split_data_path
-from warrener.scheduling.partitions import matches_partition
+from warrener.scheduling.dataset_paths import matches_partition
 
 MAX_LINEAGE_VERSIONS = 500
 _MAX_LISTED_RUNS = 20
 
 
-def build_version_view(row: DatasetVersionRow, **extra: Json) -> PartitionView:
+def build_version_view(row: DatasetVersionRow, **extra: Json) -> DatasetVersionView:
     """Build the API view of a data set version."""
-    return PartitionView.from_row(row, dataset=get_version_path(row), checks=json.loads(row.checks), **extra)
+    return DatasetVersionView.from_row(row, dataset=get_version_path(row), checks=json.loads(row.checks), **extra)
 
 
 def build_dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
@@ -87,7 +87,7 @@ def build_dataset_detail(
 
 def get_lineage(
     rows: EventQueries, start: DatasetVersionRow, direction: LineageDirection
-) -> tuple[list[PartitionView], bool]:
+) -> tuple[list[DatasetVersionView], bool]:
     """Return a data set version and the versions that it derives from (upstream) or that derive from it.
 
     The nearest versions come first. The second result says whether the list was truncated.

@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from warrener.api.admin import HoldView, LimitDetailView, LimitTaskView, LimitView
+from warrener.api.admin import LimitDetailView, LimitHoldView, LimitTaskView, LimitView
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.limits import LimitHolder, compute_limit_usage
+from warrener.db.rows.limits import TaskUsingLimit, compute_limit_usage
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum, parse_limit_uses
 
@@ -59,7 +59,7 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     }
     retained = [item for item in tx.limits.list_retained() if item.name == view.name][:_MAX_LISTED_TASKS]
     names = {ref: row.name for ref, row in tx.tasks.load([TaskRef(item.run, item.n) for item in retained]).items()}
-    holders = [LimitHolder(item.run, names.get(TaskRef(item.run, item.n), ""), item.at) for item in retained]
+    holders = [TaskUsingLimit(item.run, names.get(TaskRef(item.run, item.n), ""), item.at) for item in retained]
     holders += tx.limits.list_tasks(
         [key for key, use in uses.items() if use.keep == KEEP_FOR_ATTEMPT],
         _MAX_LISTED_TASKS,
@@ -73,7 +73,7 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     )
 
 
-def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
+def list_hold_views(tx: Transaction, name: str) -> list[LimitHoldView]:
     """Return the reservations that users have made on a named limit with `warrener admin limits hold`.
 
     A reservation is marked as granted once the schedulers have freed enough units of the limit for it.
@@ -81,7 +81,7 @@ def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
     free = get_limit_maximum(name, tx.limits.get_maximums()) or 0
     free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
     return [
-        HoldView.from_row(item, granted=(free := free - item.units) >= 0)
+        LimitHoldView.from_row(item, granted=(free := free - item.units) >= 0)
         for item in tx.limits.list_holds()
         if item.name == name
     ]

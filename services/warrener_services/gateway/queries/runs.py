@@ -14,20 +14,20 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
-from warrener.api.runs import AuditEntryView, RunDetailView, RunResult, RunView
+from warrener.api.runs import AuditEntryView, RunDetailView, RunView, SingleTaskRunResult
 from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskDetailView, TaskView
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import LEASED_STATES, TaskState
-from warrener.core.validation import suggest_name
+from warrener.core.validation_messages import suggest_name
 from warrener.db.base import Transaction
-from warrener.db.rows.commands import REOPENING_ACTIONS, TICKET_FIELD, AuditEntry
-from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.db.rows.logs_and_messages import DeadLetterRow
+from warrener.db.rows.run_commands import REOPENING_ACTIONS, TICKET_FIELD, RunAuditEntry
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, TaskRow, UsageRow
-from warrener.messages.usage import ProgressSnapshot, parse_progress, parse_usage
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, TaskRow
+from warrener.messages.usage_and_progress import ProgressSnapshot, parse_progress, parse_usage
 
 R = TypeVar("R")
 V = TypeVar("V")
@@ -192,7 +192,7 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
     return detail.model_copy(update={"etag": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})
 
 
-def _build_audit_entry_view(entry: AuditEntry) -> AuditEntryView:
+def _build_audit_entry_view(entry: RunAuditEntry) -> AuditEntryView:
     detail = _parse_stored_json(entry.detail) or {}
     ticket = detail.pop(TICKET_FIELD, None) if isinstance(detail, dict) else None
     return AuditEntryView.from_row(entry, detail=detail, ticket=ticket)
@@ -222,7 +222,7 @@ def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int
 
 
 def build_task_view(
-    row: TaskRow, items: tuple[int, dict[str, int]] | None = None, usage: UsageRow | None = None
+    row: TaskRow, items: tuple[int, dict[str, int]] | None = None, usage: AttemptUsageRow | None = None
 ) -> TaskView:
     """Build the summary view of a task. For a map, `items` is its size and its number of items in each state."""
     return TaskView.from_row(
@@ -252,7 +252,7 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
     )
 
 
-def _build_attempt_view(row: AttemptRow, usage: UsageRow | None) -> AttemptView:
+def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None) -> AttemptView:
     used, progress = (None, None) if usage is None else (parse_usage(usage.usage), parse_progress(usage.progress))
     return AttemptView.from_row(row, usage=used, progress=progress)
 
@@ -304,13 +304,13 @@ _MAX_RESULT_CHARS = 1024 * 1024
 """The maximum total length of the outputs in one response. The last batch of runs may exceed it."""
 
 
-def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[RunResult]:
+def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[SingleTaskRunResult]:
     """Yield the result of each finished run, and an empty result for each unknown run ID.
 
     Unfinished runs are skipped. The iteration stops early once the outputs exceed the size limit of a response.
     """
     known = tx.runs.get_finished_flags(runs)
-    yield from (RunResult(run=run) for run in runs if run not in known)
+    yield from (SingleTaskRunResult(run=run) for run in runs if run not in known)
     finished = [run for run, is_finished in known.items() if is_finished]
     characters = 0
     for start in range(0, len(finished), _RESULT_BATCH_SIZE):
@@ -322,7 +322,7 @@ def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[RunResu
             return
 
 
-def _build_run_result(run: RunRow, task: TaskRow | None) -> RunResult:
+def _build_run_result(run: RunRow, task: TaskRow | None) -> SingleTaskRunResult:
     if task is None:  # The run ended before it had any tasks.
-        return RunResult(run=run.id, state=run.state)
-    return RunResult.from_row(task, state=run.state, output=get_task_output(task))
+        return SingleTaskRunResult(run=run.id, state=run.state)
+    return SingleTaskRunResult.from_row(task, state=run.state, output=get_task_output(task))

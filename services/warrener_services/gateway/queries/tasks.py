@@ -14,12 +14,12 @@ from warrener.api.tasks import TaskGroupPage, TaskGroupView, TaskPage
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
-from warrener.core.task_states import Transition
+from warrener.core.task_states import TaskTransition
 from warrener.db.base import Transaction
 from warrener.db.rows.tasks import TaskFilter, TaskRow, TaskStateCount, list_failed_tries
 from warrener.workflow.planning.task_results import load_task_results
 from warrener.workflow.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 from warrener_services.gateway.queries.runs import build_task_views, build_views
 
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
@@ -93,8 +93,8 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         detail = f"has had only {task.attempt}" if task.attempt else "has not been attempted yet"
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
     attempts = tx.tasks.list_attempts(task.ref)
-    later = sum(row.transition == Transition.RETRY and row.attempt >= attempt for row in attempts)
-    if any(row.transition == Transition.REPEAT and row.attempt >= attempt for row in attempts):
+    later = sum(row.transition == TaskTransition.RETRY and row.attempt >= attempt for row in attempts)
+    if any(row.transition == TaskTransition.REPEAT and row.attempt >= attempt for row in attempts):
         raise NotFoundError(
             f"the task spec of attempt {attempt} can no longer be reconstructed, "
             "because it depended on the previous attempt's output"
@@ -104,7 +104,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     spec, retry = parse_unresolved_spec(task) or json.loads(task.spec), task.policy.retry
     if task.templated:
         try:
-            budget = EvaluationBudget()
+            budget = TemplateCostBudget()
             ends = load_task_results(tx, task.run, spec, eval_budget=budget)
             spec = resolve_spec(
                 spec, ends, attempt=attempt, param_overrides=retry.get_param_overrides(failed), eval_budget=budget

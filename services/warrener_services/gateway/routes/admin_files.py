@@ -10,12 +10,12 @@ from typing import Any
 from fastapi import APIRouter
 
 from warrener.api.admin import (
-    AdminFileView,
-    ApplyFileRequest,
-    PlanView,
+    ApplyConfigFileRequest,
+    ConfigFileVersionView,
+    RunPlanView,
     SchedulingPolicyView,
     SuspensionView,
-    TargetsView,
+    TargetsFileView,
 )
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmitRequest
@@ -30,15 +30,15 @@ from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.limits import QUOTA_PREFIX, check_limit_uses
 from warrener.workflow import targets_config
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.planning.run_admission import get_run_context
 from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
 from warrener.workflow.templates.compiler import estimate_parse_time_s
-from warrener_services.gateway.admission import enforce_policies, find_unplaceable_tasks, validate_submission
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.explain.placement import list_fair_share_views
-from warrener_services.gateway.explain.plans import build_plan_view
+from warrener_services.gateway.explain.run_prediction import build_plan_view
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+from warrener_services.gateway.submission_admission import enforce_policies, find_unplaceable_tasks, validate_submission
 
 router = APIRouter()
 
@@ -46,16 +46,16 @@ _MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 
 @router.get("/targets", tags=["targets"], summary="Get the targets file")
-async def get_targets(gateway: GatewayDep) -> TargetsView:
+async def get_targets(gateway: GatewayDep) -> TargetsFileView:
     """Return the current targets file. Its version is 0 if no file has been applied yet."""
     now = gateway.clock.now()
     row, suspensions = await gateway.read(lambda tx: (tx.targets.get_latest(), tx.suspensions.load(now).list_all()))
     paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
-    return TargetsView(**_get_file_view_fields(row), paused=paused)
+    return TargetsFileView(**_get_file_view_fields(row), paused=paused)
 
 
 @router.put("/targets", tags=["targets"], summary="Replace the targets file")
-async def apply_targets(request: ApplyFileRequest, gateway: GatewayDep) -> TargetsView:
+async def apply_targets(request: ApplyConfigFileRequest, gateway: GatewayDep) -> TargetsFileView:
     """Replace the targets file. The response is sent once the file is committed.
 
     The new file applies only to runs that are planned afterwards. `after` must be the version that the file replaces.
@@ -64,7 +64,7 @@ async def apply_targets(request: ApplyFileRequest, gateway: GatewayDep) -> Targe
     targets_config.parse_targets_config(request.file)
     found = await gateway.write(lambda tx: _add_file_version(tx.targets, "targets", request, gateway.clock.now()))
     gateway.invalidate_admin_files()
-    return TargetsView(**_get_file_view_fields(found))
+    return TargetsFileView(**_get_file_view_fields(found))
 
 
 @router.get("/scheduling-policy", tags=["scheduling policy"], summary="Get the scheduling policy")
@@ -85,7 +85,7 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
 
 
 @router.put("/scheduling-policy", tags=["scheduling policy"], summary="Replace the scheduling policy")
-async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep) -> AdminFileView:
+async def apply_scheduling_policy(request: ApplyConfigFileRequest, gateway: GatewayDep) -> ConfigFileVersionView:
     """Replace the scheduling policy.
 
     The response is sent once the policy is committed and the schedulers have had time to read it. Classes and rules
@@ -111,11 +111,11 @@ async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep
     found = await gateway.write(write)
     gateway.invalidate_admin_files()
     await asyncio.sleep(PROPAGATION_DELAY_S)
-    return AdminFileView(**_get_file_view_fields(found))
+    return ConfigFileVersionView(**_get_file_view_fields(found))
 
 
 @router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
-async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
+async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> RunPlanView:
     """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
     submission = await validate_submission(
         gateway, caller.project, request.model_dump_json(exclude_unset=True).encode()
@@ -137,7 +137,7 @@ async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -
 
 
 def _add_file_version(
-    versions: ConfigFileQueries, name: str, request: ApplyFileRequest, now: datetime
+    versions: ConfigFileQueries, name: str, request: ApplyConfigFileRequest, now: datetime
 ) -> ConfigFileRow:
     """Store a targets file or scheduling policy as its next version.
 

@@ -8,11 +8,16 @@ from typing import Annotated
 
 from fastapi import APIRouter
 
-from warrener.api.data import AffectedCountResponse, CacheEntryView, CacheStatsView, InvalidateCacheRequest
+from warrener.api.datasets_and_events import (
+    AffectedCountResponse,
+    InvalidateCacheRequest,
+    ResultCacheEntryView,
+    ResultCacheStatsView,
+)
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.timezones import SECOND
 from warrener.db.base import Transaction
-from warrener.db.rows.events import CacheEntryRow, CacheStatsRow
+from warrener.db.rows.events import ResultCacheEntryRow, ResultCacheStatsRow
 from warrener.events import result_cache
 from warrener.events.journal import EventJournal
 from warrener_services.gateway.queries.datasets import get_version
@@ -24,16 +29,16 @@ _BATCH_SIZE = 200
 
 
 @router.get("/cache", summary="Get cache statistics")
-async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStatsView:
+async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> ResultCacheStatsView:
     """Return the statistics of a project's result cache.
 
     Each lookup is counted once. A task that waits for an identical task, but then has to compute the result itself,
     counts as executed.
     """
 
-    def read(tx: Transaction) -> CacheStatsView:
-        stats = tx.events.cache_stats.get_one(project) or CacheStatsRow(project)
-        return CacheStatsView.from_row(stats, keys=tx.events.results.count(MAX_INT32, project=project))
+    def read(tx: Transaction) -> ResultCacheStatsView:
+        stats = tx.events.cache_stats.get_one(project) or ResultCacheStatsRow(project)
+        return ResultCacheStatsView.from_row(stats, keys=tx.events.results.count(MAX_INT32, project=project))
 
     return await gateway.read(read)
 
@@ -41,10 +46,10 @@ async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStat
 @router.get("/cache/entries", summary="List cache entries")
 async def list_cache_entries(
     project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
-) -> list[CacheEntryView]:
+) -> list[ResultCacheEntryView]:
     """List one page of a project's cache entries, ordered by key and starting after the key `after`."""
     rows = await gateway.read(lambda tx: tx.events.results.find(_BATCH_SIZE, after=after, project=project))
-    return [CacheEntryView.from_row(row, is_done=row.output is not None) for row in rows]
+    return [ResultCacheEntryView.from_row(row, is_done=row.output is not None) for row in rows]
 
 
 @router.post("/cache/invalidations", summary="Invalidate cached results")
@@ -58,13 +63,13 @@ async def invalidate_cache(
     """
     now, count = gateway.clock.now(), 0
 
-    def matches(row: CacheEntryRow) -> bool:
+    def matches(row: ResultCacheEntryRow) -> bool:
         is_old = not request.older_than_s or now - row.at >= request.older_than_s * SECOND
         return is_old and row.key.startswith(request.key or "") and request.workflow in (None, row.workflow)
 
     def invalidate_batch(after: str, journal: EventJournal) -> tuple[int, str | None]:
         if request.dataset is None:
-            rows: Sequence[CacheEntryRow] = journal.rows.results.find(_BATCH_SIZE, after=after, project=project)
+            rows: Sequence[ResultCacheEntryRow] = journal.rows.results.find(_BATCH_SIZE, after=after, project=project)
         else:
             rows = result_cache.find_derived_results(
                 journal, get_version(journal.rows, project, request.dataset, request.version)

@@ -8,9 +8,9 @@ import re
 from fastapi import APIRouter
 
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.data import AffectedCountResponse, CircuitActionRequest, CircuitView
+from warrener.api.datasets_and_events import AffectedCountResponse, CircuitBreakerActionRequest, CircuitBreakerView
 from warrener.core.errors import InvalidRequestError
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 from warrener.events import circuits
 from warrener.scheduling.circuits import CIRCUIT_NAME_PATTERN
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
@@ -20,14 +20,14 @@ router = APIRouter(tags=["circuits"])
 
 
 @router.get("/circuits", summary="List circuit breakers")
-async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
+async def list_circuits(gateway: GatewayDep) -> list[CircuitBreakerView]:
     """List the circuit breakers that are open or have recorded failures. All others are closed."""
     rows = await gateway.read(lambda tx: tx.events.circuits.find(MAX_PAGE_SIZE))
-    return [CircuitView.from_row(row) for row in rows]
+    return [CircuitBreakerView.from_row(row) for row in rows]
 
 
 @router.post("/circuits/{name}/open", summary="Open a circuit breaker")
-async def open_circuit(name: str, request: CircuitActionRequest, gateway: GatewayDep) -> AffectedCountResponse:
+async def open_circuit(name: str, request: CircuitBreakerActionRequest, gateway: GatewayDep) -> AffectedCountResponse:
     """Open a circuit breaker. The response is delayed until the schedulers have seen the change.
 
     A circuit that was opened manually is not probed for recovery.
@@ -41,7 +41,7 @@ async def open_circuit(name: str, request: CircuitActionRequest, gateway: Gatewa
 
 
 @router.post("/circuits/{name}/close", summary="Close a circuit breaker")
-async def close_circuit(name: str, request: CircuitActionRequest, gateway: GatewayDep) -> AffectedCountResponse:
+async def close_circuit(name: str, request: CircuitBreakerActionRequest, gateway: GatewayDep) -> AffectedCountResponse:
     """Close a circuit breaker. The response contains 0 if the circuit was not open."""
     _validate_name(name)
     was_open = await gateway.write_journal(lambda journal: circuits.close_circuit(journal, name, request.by))

@@ -10,7 +10,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query, Response
 
 from warrener.api.base import API_PREFIX
-from warrener.api.code_packages import OfferPackageRequest, OfferPackageResponse, UploadChunkRequest
+from warrener.api.code_packages import MissingChunksResponse, PackageChunkListRequest, UploadPackageChunkRequest
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import new_token
 from warrener.db.base import Transaction
@@ -28,8 +28,8 @@ PackageDigestParam = Annotated[DigestText, Path(description="The SHA-256 digest 
 
 @router.put("/{digest}", summary="Start or complete a code package upload")
 async def upload_package(
-    digest: PackageDigestParam, request: OfferPackageRequest, gateway: GatewayDep
-) -> OfferPackageResponse:
+    digest: PackageDigestParam, request: PackageChunkListRequest, gateway: GatewayDep
+) -> MissingChunksResponse:
     """Start or complete the upload of a code package.
 
     Upload each chunk that the response lists as `missing`, then repeat this request. Once no chunk is missing,
@@ -41,7 +41,7 @@ async def upload_package(
         return tx.packages.get_complete(digest) is not None
 
     if await gateway.write(offer):
-        return OfferPackageResponse(missing=[])
+        return MissingChunksResponse(missing=[])
     missing = {*request.chunks}.difference(await gateway.read(lambda tx: tx.packages.list_chunks(digest)))
     if not missing:
         async with gateway.package_check_lock:
@@ -49,11 +49,11 @@ async def upload_package(
                 _verify_package, digest, [await _read_chunk(gateway, digest, chunk) for chunk in request.chunks]
             )
         await gateway.write(lambda tx: tx.packages.mark_complete(digest, request.chunks))
-    return OfferPackageResponse(missing=sorted(missing))
+    return MissingChunksResponse(missing=sorted(missing))
 
 
 @router.post("/{digest}/chunks", summary="Upload a chunk of a code package")
-async def upload_chunk(digest: PackageDigestParam, request: UploadChunkRequest, gateway: GatewayDep) -> None:
+async def upload_chunk(digest: PackageDigestParam, request: UploadPackageChunkRequest, gateway: GatewayDep) -> None:
     """Upload one chunk of a code package.
 
     The response is sent once the chunk is committed. Uploading the same chunk again has no effect.

@@ -12,7 +12,7 @@ from warrener.api.admin import ConfigValueView, SetConfigRequest
 from warrener.config.dynamic import DYNAMIC_SETTINGS
 from warrener.config.settings import PLUGIN_SETTINGS, Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.core.validation import format_error_detail, suggest_name
+from warrener.core.validation_messages import format_error_detail, suggest_name
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.dependencies import GatewayDep
 

@@ -8,15 +8,15 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.data import (
-    AnnouncementBatchRequest,
+from warrener.api.datasets_and_events import (
+    DatasetAnnouncementBatchRequest,
     DatasetChecksRequest,
     DatasetDetailView,
+    DatasetRetractionRequest,
+    DatasetVersionView,
     DatasetView,
     LineageDirection,
-    PartitionView,
     PathText,
-    RetractionRequest,
 )
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import Count, SanitizeForStorage, SequenceNumber
@@ -25,8 +25,8 @@ from warrener.db.rows.events import DatasetVersionRow
 from warrener.events import datasets as versions
 from warrener.events.journal import EventJournal
 from warrener.events.topics import format_topic, split_data_path
-from warrener.scheduling.partitions import VersionState
-from warrener.workflow.spec.data import MAX_CHECKS
+from warrener.scheduling.dataset_paths import DatasetVersionState
+from warrener.workflow.spec.data_fields import MAX_CHECKS
 from warrener_services.gateway.queries.datasets import (
     build_dataset_detail,
     build_dataset_view,
@@ -40,15 +40,17 @@ router = APIRouter(tags=["datasets"])
 
 
 @router.post("/announcements", summary="Announce data set versions")
-async def announce(request: AnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep) -> list[PartitionView]:
+async def announce(
+    request: DatasetAnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep
+) -> list[DatasetVersionView]:
     """Record new versions of data sets. The response is sent once they are committed."""
-    announcements = [versions.Announcement(by=request.by, **dict(item)) for item in request.announcements]
+    announcements = [versions.DatasetAnnouncement(by=request.by, **dict(item)) for item in request.announcements]
     rows = await gateway.write_journal(lambda journal: versions.announce(journal, project, announcements))
     return [build_version_view(row) for row in rows]
 
 
 @router.post("/retractions", summary="Retract a data set version")
-async def retract(request: RetractionRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
+async def retract(request: DatasetRetractionRequest, project: ProjectDep, gateway: GatewayDep) -> DatasetVersionView:
     """Retract a data set version, so that it no longer starts runs or satisfies waiting tasks.
 
     Runs that have already consumed the version continue, but their results are removed from the cache.
@@ -62,7 +64,7 @@ async def retract(request: RetractionRequest, project: ProjectDep, gateway: Gate
 
 
 @router.post("/checks", summary="Record quality checks for a data set version")
-async def check_dataset(request: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
+async def check_dataset(request: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> DatasetVersionView:
     """Record the results of quality checks for a data set version.
 
     The version is blocked as long as any of its checks has failed. Otherwise, it is marked as checked.
@@ -70,7 +72,7 @@ async def check_dataset(request: DatasetChecksRequest, project: ProjectDep, gate
 
     def write(journal: EventJournal) -> DatasetVersionRow:
         version = get_version(journal.rows, project, request.dataset, request.version)
-        if version.state == VersionState.RETRACTED:
+        if version.state == DatasetVersionState.RETRACTED:
             raise ConflictError(f"version {version.version} of {request.dataset} was retracted; announce a new one")
         if len({*json.loads(version.checks), *request.checks}) > MAX_CHECKS:
             raise ConflictError(f"a data set version can have at most {MAX_CHECKS} checks")

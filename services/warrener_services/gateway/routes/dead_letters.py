@@ -19,7 +19,7 @@ from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import new_token
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_dead_letter_detail, build_dead_letter_view, build_views

@@ -8,7 +8,7 @@ from fastapi import Depends, Path, Request
 
 from warrener.messages.base import ProjectText
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, Caller
+from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, ApiCaller
 
 
 async def _get_gateway(request: Request) -> GatewayContext:
@@ -17,13 +17,13 @@ async def _get_gateway(request: Request) -> GatewayContext:
     return gateway
 
 
-async def get_caller(request: Request) -> Caller:
+async def get_caller(request: Request) -> ApiCaller:
     """Return the caller of a request that the middleware has authenticated."""
     del request
     return TOKEN_HOLDER
 
 
-CallerDep = Annotated[Caller, Depends(get_caller)]
+CallerDep = Annotated[ApiCaller, Depends(get_caller)]
 GatewayDep = Annotated[GatewayContext, Depends(_get_gateway)]
 RunIdParam = Annotated[
     str,

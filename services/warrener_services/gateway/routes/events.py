@@ -14,27 +14,27 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Header, Query, Request
 
 from warrener.api.base import API_PREFIX, MAX_PAGE_SIZE
-from warrener.api.data import (
+from warrener.api.datasets_and_events import (
     AffectedCountResponse,
-    ApplySourcesRequest,
-    ApplySourcesResponse,
-    CallbackRequest,
-    CallbackResponse,
+    ApplyEventSourcesRequest,
+    ApplyEventSourcesResponse,
     ConsumerAction,
-    ConsumerActionRequest,
     ConsumerType,
-    ConsumerView,
-    DeliveryView,
-    EventBatchRequest,
+    EventConsumerActionRequest,
+    EventConsumerView,
+    EventDeliveryView,
+    IngestEventBatchRequest,
     SignalRequest,
     StoredEventsResponse,
+    TaskCallbackRequest,
+    TaskCallbackResponse,
 )
 from warrener.broker.topology import get_ingest_queue
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, UnavailableError
 from warrener.core.field_types import SanitizeForStorage, SequenceNumber
-from warrener.core.validation import Problem, format_problems
+from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.db.base import Transaction
-from warrener.db.rows.events import DeliveryOutcome
+from warrener.db.rows.events import EventDeliveryOutcome
 from warrener.events.journal import publish_event
 from warrener.messages.base import NameText
 from warrener.workflow.spec.triggers import MAX_SOURCES, parse_sources
@@ -78,8 +78,8 @@ async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
     "/callbacks/{token}", status_code=202, summary="Complete a deferred task", openapi_extra={"security": []}
 )
 async def complete(
-    token: Annotated[str, Depends(_validate_callback_token)], request: CallbackRequest, gateway: GatewayDep
-) -> CallbackResponse:
+    token: Annotated[str, Depends(_validate_callback_token)], request: TaskCallbackRequest, gateway: GatewayDep
+) -> TaskCallbackResponse:
     """Complete a deferred task with an output or an error.
 
     Only the first callback for a token is applied. It may arrive before the task's own process has exited.
@@ -93,17 +93,17 @@ async def ingest_raw(
 ) -> StoredEventsResponse:
     """Store the request body, unchanged, as an event of the source. The response is sent once it is committed."""
     return await ingestion.store_events(
-        gateway, source, [ingestion.RawEvent(await request.body(), idempotency_key, request.headers)]
+        gateway, source, [ingestion.IncomingEvent(await request.body(), idempotency_key, request.headers)]
     )
 
 
 @router.post("/sources/{source}/batches", status_code=202, summary="Store a batch of events")
-async def ingest(source: NameText, request: EventBatchRequest, gateway: GatewayDep) -> StoredEventsResponse:
+async def ingest(source: NameText, request: IngestEventBatchRequest, gateway: GatewayDep) -> StoredEventsResponse:
     """Store a batch of events atomically: either all of them are stored, or none."""
     return await ingestion.store_events(
         gateway,
         source,
-        [ingestion.RawEvent(event.body.encode(errors="replace"), event.id, {}) for event in request.events],
+        [ingestion.IncomingEvent(event.body.encode(errors="replace"), event.id, {}) for event in request.events],
     )
 
 
@@ -121,18 +121,18 @@ async def signal(request: SignalRequest, project: ProjectDep, gateway: GatewayDe
 
 
 @router.post("/sources", summary="Create or update event sources")
-async def apply_sources(request: ApplySourcesRequest, gateway: GatewayDep) -> ApplySourcesResponse:
+async def apply_sources(request: ApplyEventSourcesRequest, gateway: GatewayDep) -> ApplyEventSourcesResponse:
     """Create or update the event sources that a file defines.
 
     The response is sent once the sources are committed and, unless the broker is unavailable, their queues exist.
     """
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     rules = await asyncio.to_thread(parse_sources, request.file)
     for name in (name for name, rule in rules.items() if "secret" in rule):
         try:
             await load_webhook_signer(gateway, rules[name]["secret"])
         except InvalidRequestError as error:
-            problems.append(Problem(("sources", name, "secret"), str(error)))
+            problems.append(ValidationProblem(("sources", name, "secret"), str(error)))
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
     applied = await gateway.write_journal(lambda journal: consumers.apply_sources(journal, rules, request))
@@ -162,10 +162,10 @@ async def list_consumers(
     project: ProjectDep,
     gateway: GatewayDep,
     after: Annotated[str, SanitizeForStorage] = "",
-) -> list[ConsumerView]:
+) -> list[EventConsumerView]:
     """List the triggers of a project or the sources of all projects, starting after the name `after`."""
 
-    def read(tx: Transaction) -> list[ConsumerView]:
+    def read(tx: Transaction) -> list[EventConsumerView]:
         filters = {"type": consumer_type, "project": project} if consumer_type == "trigger" else {"type": consumer_type}
         rows = tx.events.consumers.find(
             MAX_SOURCES, after=consumers.build_consumer_name(consumer_type, project, after), backwards=False, **filters
@@ -180,10 +180,10 @@ async def list_deliveries(
     consumer: ConsumerNameDep,
     gateway: GatewayDep,
     *,
-    outcome: DeliveryOutcome | None = None,
+    outcome: EventDeliveryOutcome | None = None,
     before: SequenceNumber | None = None,
     limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 50,
-) -> list[DeliveryView]:
+) -> list[EventDeliveryView]:
     """List the deliveries of a trigger or source, newest first. Each records how one event was handled.
 
     Deliveries are kept for 30 days. Dead letters are kept until they are replayed or discarded.
@@ -193,7 +193,7 @@ async def list_deliveries(
 
 @router.post("/consumers/{consumer_type}/{name}/pause", summary="Pause a trigger or source")
 async def pause_consumer(
-    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
+    consumer: ConsumerNameDep, request: EventConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Pause a trigger or source. Its events are queued until it is resumed."""
     return await _apply_action(gateway, consumer, "pause", request)
@@ -201,7 +201,7 @@ async def pause_consumer(
 
 @router.post("/consumers/{consumer_type}/{name}/resume", summary="Resume a trigger or source")
 async def resume_consumer(
-    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
+    consumer: ConsumerNameDep, request: EventConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Resume a paused trigger or source, starting with the first event that it has not processed."""
     return await _apply_action(gateway, consumer, "resume", request)
@@ -209,7 +209,7 @@ async def resume_consumer(
 
 @router.post("/consumers/{consumer_type}/{name}/replay", summary="Replay the dead letters of a trigger or source")
 async def replay_deliveries(
-    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
+    consumer: ConsumerNameDep, request: EventConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Process the dead letters (failed events) of a trigger or source again, with its current definition."""
     return await _apply_action(gateway, consumer, "replay", request)
@@ -217,14 +217,14 @@ async def replay_deliveries(
 
 @router.post("/consumers/{consumer_type}/{name}/discard", summary="Discard the dead letters of a trigger or source")
 async def discard_deliveries(
-    consumer: ConsumerNameDep, request: ConsumerActionRequest, gateway: GatewayDep
+    consumer: ConsumerNameDep, request: EventConsumerActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Discard the dead letters of a trigger or source."""
     return await _apply_action(gateway, consumer, "discard", request)
 
 
 async def _apply_action(
-    gateway: GatewayContext, consumer: str, action: ConsumerAction, request: ConsumerActionRequest
+    gateway: GatewayContext, consumer: str, action: ConsumerAction, request: EventConsumerActionRequest
 ) -> AffectedCountResponse:
     changes = await gateway.write_journal(
         lambda journal: consumers.control_consumer(journal, consumer, action, request)

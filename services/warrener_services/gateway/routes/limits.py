@@ -7,9 +7,9 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
-from warrener.api.admin import HoldRequest, HoldView, LimitDetailView, LimitView, SetLimitRequest
+from warrener.api.admin import LimitDetailView, LimitHoldRequest, LimitHoldView, LimitView, SetLimitRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
-from warrener.core.validation import format_name, suggest_name
+from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import LimitHoldRow, LimitRow
 from warrener.scheduling.limits import (
@@ -17,12 +17,12 @@ from warrener.scheduling.limits import (
     LIMIT_NAME_PATTERN,
     MAX_LIMIT_VALUE,
     QUOTA_PREFIX,
-    StartRate,
+    StartRateLimit,
     get_limit_maximum,
     parse_rate,
 )
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.formatting import format_list
+from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.queries.limits import build_limit_detail, list_hold_views, list_limit_views
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
@@ -76,14 +76,16 @@ async def remove_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitView:
 
 
 @router.put("/{name}/holds/{hold}", summary="Reserve part of a limit")
-async def hold_limit(name: LimitNameParam, hold: HoldIdParam, request: HoldRequest, gateway: GatewayDep) -> HoldView:
+async def hold_limit(
+    name: LimitNameParam, hold: HoldIdParam, request: LimitHoldRequest, gateway: GatewayDep
+) -> LimitHoldView:
     """Reserve part of a limit for a period of time, so that tasks cannot use that part.
 
     Repeat the request until the hold is `granted`. Repeating it also renews the hold.
     """
     now = gateway.clock.now()
 
-    def write(tx: Transaction) -> HoldView:
+    def write(tx: Transaction) -> LimitHoldView:
         tx.limits.lock()
         bounds = tx.limits.get_maximums()
         holds = [row for row in tx.limits.list_holds() if row.name == name or row.id == hold]
@@ -115,21 +117,21 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, request: HoldReque
 
 
 @router.delete("/{name}/holds/{hold}", summary="Release a hold")
-async def release_limit(name: LimitNameParam, hold: HoldIdParam, gateway: GatewayDep) -> HoldView:
+async def release_limit(name: LimitNameParam, hold: HoldIdParam, gateway: GatewayDep) -> LimitHoldView:
     """End a reservation (hold) on a limit. Tasks can use the reserved units again within a second."""
     view = await gateway.read(lambda tx: _get_hold_view(tx, name, hold))
     await gateway.write(lambda tx: tx.limits.release_hold(hold))
     return view
 
 
-def _get_hold_view(tx: Transaction, name: str, hold: str) -> HoldView:
+def _get_hold_view(tx: Transaction, name: str, hold: str) -> LimitHoldView:
     for view in list_hold_views(tx, name) if LIMIT_NAME_PATTERN.fullmatch(name) else ():
         if view.id == hold:
             return view
     raise NotFoundError(f"the limit {format_name(name)} has no hold {hold}; it may have expired")
 
 
-def _parse_rate(request: SetLimitRequest) -> StartRate | None:
+def _parse_rate(request: SetLimitRequest) -> StartRateLimit | None:
     if request.rate is None and (request.maximum is None or request.burst is not None):
         raise InvalidWorkflowError(["specify a maximum concurrency, a rate, or both; a burst requires a rate"])
     try:

@@ -7,10 +7,10 @@ from fastapi import APIRouter
 from warrener.api.runs import ApprovalRequest, RerunRequest, RunCommandRequest, RunCommandResponse, SkipTaskRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
-from warrener.db.rows.commands import CommandAction
+from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.spec.params import parse_params, resolve_params
@@ -18,7 +18,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_task_names, find_run, get_task
 from warrener_services.gateway.rescue_files import get_output_size_error
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
-from warrener_services.gateway.routes.revisions import rerun_with_definition
+from warrener_services.gateway.routes.run_revisions import rerun_with_definition
 from warrener_services.gateway.run_commands import submit_run_command
 
 router = APIRouter(prefix="/runs/{run}", tags=["run commands"])

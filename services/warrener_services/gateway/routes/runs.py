@@ -19,8 +19,8 @@ from warrener.api.runs import (
     PollResultsRequest,
     RunDetailView,
     RunPage,
-    RunResult,
     RunView,
+    SingleTaskRunResult,
     SubmitRequest,
     SubmitResponse,
 )
@@ -31,17 +31,16 @@ from warrener.core.ids import RunId, get_creation_key, get_run_shard, is_run_id
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.core.validation import describe_value
+from warrener.core.validation_messages import describe_value
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand, get_operator_cancel_detail
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import MAX_TAGS, TagText
-from warrener.messages.control import RunCompletion
+from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED
-from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_tasks
 from warrener_services.gateway.queries.runs import (
@@ -57,6 +56,7 @@ from warrener_services.gateway.queries.runs import (
     list_run_results,
 )
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
+from warrener_services.gateway.submission_admission import accept_submission
 
 V = TypeVar("V", bound=RunView)
 
@@ -315,14 +315,14 @@ async def cancel_many(request: BulkCancelRequest, gateway: GatewayDep) -> list[B
 
 
 @router.post("/runs/completions", summary="Get the completion status of several runs")
-async def list_run_completions(request: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletion]:
+async def list_run_completions(request: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletionStatus]:
     """Return the completion status of each of the given runs. Runs that were archived or purged are omitted."""
     runs = await _resolve_run_ids(gateway, request.runs)
     return await gateway.read(lambda tx: load_run_statuses(tx, runs, gateway.clock.now()))
 
 
 @router.post("/runs/results", summary="Wait for the results of single-task runs")
-async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list[RunResult]:
+async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list[SingleTaskRunResult]:
     """Wait until at least one of the given single-task runs has finished, and return all available results.
 
     Repeat the request for the remaining runs. A response is limited to a few megabytes, and results that do not fit are
@@ -351,7 +351,7 @@ async def _resolve_run_ids(gateway: GatewayContext, names: Sequence[str]) -> lis
     return [*dict.fromkeys(ids.values())]
 
 
-def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[RunResult]:
+def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[SingleTaskRunResult]:
     return list(list_run_results(tx, runs))
 
 
@@ -367,7 +367,7 @@ def _store_cancel_commands(tx: Transaction, runs: Sequence[RunRow], now: datetim
         for run in runs
         if run.id not in problems
     ]
-    tx.write(ChangeSet(commands=CommandChanges(new=commands)))
+    tx.write(ChangeSet(commands=RunCommandChanges(new=commands)))
     return problems
 
 

@@ -11,22 +11,22 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path, Query
 
-from warrener.api.base import MAX_PAGE_SIZE, ActorRequest
+from warrener.api.base import MAX_PAGE_SIZE, AttributedRequest
 from warrener.api.runs import SubmittedRun
 from warrener.api.schedules import (
     BackfillRequest,
     BackfillView,
     DeployRequest,
     DeployResponse,
-    OccurrencePage,
     PauseScheduleRequest,
     ScheduleDetailView,
+    ScheduleOccurrencePage,
     ScheduleView,
-    TriggerRequest,
+    TriggerRunRequest,
 )
 from warrener.core.errors import NotFoundError
 from warrener.core.field_types import MAX_DATETIME, SanitizeForStorage, UtcDatetime
-from warrener.core.validation import format_name
+from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.workflow.spec.schedule import get_schedule_label
@@ -82,7 +82,7 @@ async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageS
 @router.get("/schedules/{workflow}/occurrences", summary="List the history of a schedule")
 async def list_occurrences(
     name: ScheduleNameDep, gateway: GatewayDep, before: UtcDatetime | None = None, limit: _PageSizeParam = 50
-) -> OccurrencePage:
+) -> ScheduleOccurrencePage:
     """Return the history of a schedule's occurrences, newest first.
 
     Occurrences that are older than 90 days are available only as daily counts.
@@ -132,7 +132,7 @@ async def _update_labelled(
 
 
 @router.post("/schedules/{workflow}/remove", summary="Remove a deployed workflow")
-async def undeploy(name: ScheduleNameDep, request: ActorRequest, gateway: GatewayDep) -> ScheduleView:
+async def undeploy(name: ScheduleNameDep, request: AttributedRequest, gateway: GatewayDep) -> ScheduleView:
     """Remove a deployed workflow, which stops its schedule and cancels its backfills.
 
     Its existing runs continue, and its history is kept.
@@ -144,7 +144,7 @@ async def undeploy(name: ScheduleNameDep, request: ActorRequest, gateway: Gatewa
 
 
 @router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")
-async def trigger(name: ScheduleNameDep, request: TriggerRequest, gateway: GatewayDep) -> SubmittedRun:
+async def trigger(name: ScheduleNameDep, request: TriggerRunRequest, gateway: GatewayDep) -> SubmittedRun:
     """Start a run of a deployed workflow now. The response is sent once the run is committed.
 
     The run starts even if the schedule is paused, but waits if the `overlap` policy does not allow another active run.

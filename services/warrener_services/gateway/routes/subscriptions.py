@@ -9,7 +9,12 @@ from fastapi import APIRouter, Header, Query
 from fastapi.responses import StreamingResponse
 from sse_starlette import EventSourceResponse
 
-from warrener.api.data import AffectedCountResponse, EventPage, SubscriptionRequest, SubscriptionView
+from warrener.api.datasets_and_events import (
+    AffectedCountResponse,
+    SubscriptionEventPage,
+    SubscriptionRequest,
+    SubscriptionView,
+)
 from warrener.broker.topology import get_subscription_queue
 from warrener.core.errors import InvalidRequestError, TaskFailedError
 from warrener.core.field_types import SequenceNumber
@@ -70,7 +75,7 @@ async def list_subscriptions(project: ProjectDep, gateway: GatewayDep) -> list[S
 async def poll_events(
     name: NameText, project: ProjectDep, gateway: GatewayDep, after: SequenceNumber | None = None,
     wait_s: Annotated[float, Query(ge=0, le=20, allow_inf_nan=False)] = 0,
-) -> EventPage:  # fmt: skip
+) -> SubscriptionEventPage:  # fmt: skip
     """Return the events after the offset `after`, or the oldest events if it is omitted.
 
     Status 409 means that some of the events after that offset have already expired.

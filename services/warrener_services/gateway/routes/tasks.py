@@ -24,7 +24,7 @@ from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import ITEM_NAME_PATTERN, TaskRef
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.diagnostics import LogChunkRow
+from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import TaskFilter
 from warrener_services.gateway.explain.blocked_tasks import find_pending_map
 from warrener_services.gateway.explain.tasks import explain_tasks

@@ -18,20 +18,20 @@ from warrener.api.runs import RunRequest, SubmitRequest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
-from warrener.core.validation import MAX_PROBLEMS, format_problems
-from warrener.db.rows.commands import NewRunCommand
-from warrener.db.rows.runs import AnnotationRow, DefinitionRow, RunRow, build_annotations
-from warrener.db.rows.schedules import OccurrenceRow
-from warrener.events.graph import list_run_windows
+from warrener.core.validation_messages import MAX_PROBLEMS, format_problems
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow, build_annotations
+from warrener.db.rows.schedules import ScheduleOccurrenceRow
+from warrener.events.workflow_links import list_run_windows
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.placement.resources import get_required_resources
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
-from warrener.workflow.planning.submission import SubmissionPlanner, build_definition_row
+from warrener.workflow.planning.run_admission import SubmissionPlanner, build_definition_row
 from warrener.workflow.scheduling_policy import DEFAULT_POLICY, SchedulingPolicy, apply_task_classes
-from warrener.workflow.spec.triggers import DataReference
+from warrener.workflow.spec.triggers import AwaitsOrProducesEntry
 from warrener.workflow.targets_config import (
     EMPTY_TARGETS_CONFIG,
     TargetsConfig,
@@ -47,7 +47,7 @@ _rng = SystemRandom()
 _MAX_CONSTRAINED_TASKS = 20
 
 
-class AdminFiles(NamedTuple):
+class TargetsAndPolicy(NamedTuple):
     """The targets file and the scheduling policy."""
 
     targets: TargetsConfig = EMPTY_TARGETS_CONFIG
@@ -58,9 +58,9 @@ class AdminFiles(NamedTuple):
 class ValidatedSubmission:
     """A submission that has passed validation, with the rows to write to the database."""
 
-    definition: DefinitionRow
+    definition: WorkflowDefinitionRow
     rows: Sequence[RunRow]
-    annotations: Sequence[AnnotationRow] = ()
+    annotations: Sequence[RunTagOrNoteRow] = ()
     commands: Sequence[NewRunCommand] = ()
     """The commands to store together with the new runs, such as a rescue."""
     limits: frozenset[LimitUse] = frozenset()
@@ -70,16 +70,18 @@ class ValidatedSubmission:
     constrained_tasks: Sequence[TaskPlan] = ()
     """A sample of the first run's distinct tasks that have placement constraints."""
     strict: bool = False
-    occurrences: Sequence[OccurrenceRow] = ()
+    occurrences: Sequence[ScheduleOccurrenceRow] = ()
     """The schedule occurrences of manually triggered runs."""
-    windows: Sequence[DataReference] = ()
+    windows: Sequence[AwaitsOrProducesEntry] = ()
 
 
 SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequence[str]]
 """An error's type and problems. The errors themselves cannot be passed between processes."""
 
 
-def parse_submission(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> ValidatedSubmission:
+def parse_submission(
+    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndPolicy
+) -> ValidatedSubmission:
     """Parse and validate a submission. `project` is the default project for its runs.
 
     Raises:
@@ -96,7 +98,7 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
     run_requests = _list_run_requests(submission)
     planner = SubmissionPlanner(definition)
     rows: list[RunRow] = []
-    annotations: list[AnnotationRow] = []
+    annotations: list[RunTagOrNoteRow] = []
     commands: list[NewRunCommand] = []
     problems: list[str] = []
     violations = format_problems(validate_sub_workflow_jobs(definition, files.targets))
@@ -167,7 +169,7 @@ def _plan_rescue(
     return RescuePlan(definition, plan, get_reusable_outputs(plan, request.rescue))
 
 
-def _find_violations(plan: RunPlan, files: AdminFiles, constrained_tasks: list[TaskPlan] | None) -> Sequence[str]:
+def _find_violations(plan: RunPlan, files: TargetsAndPolicy, constrained_tasks: list[TaskPlan] | None) -> Sequence[str]:
     """Return the reasons why the targets file or the scheduling policy rejects a plan.
 
     If `constrained_tasks` is given, a sample of the tasks with placement constraints is appended to it.

@@ -21,8 +21,8 @@ from datetime import datetime, timedelta
 from warrener.api.runs import SubmitResponse, SubmittedRun
 from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges, ScheduleChanges
-from warrener.db.rows.runs import DefinitionRow, RunRow
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, ScheduleChanges
+from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_BATCH_RUNS = 1_000
@@ -116,7 +116,7 @@ def _fail_batch(batch: Sequence[_PendingSubmission], error: Exception) -> None:
 def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tuple[list[SubmitResponse], ChangeSet]:
     known = tx.runs.get_by_keys([row.run_key for pending in batch for row in pending.submission.rows])
     new: list[RunRow] = []
-    definitions: dict[str, DefinitionRow] = {}
+    definitions: dict[str, WorkflowDefinitionRow] = {}
     responses: list[SubmitResponse] = []
     for pending in batch:
         results: list[SubmittedRun] = []
@@ -144,7 +144,7 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
     definition_rows = [definitions[digest] for digest in sorted(definitions)]
     return responses, ChangeSet(
         runs=RunChanges(definitions=definition_rows, new=new, annotations=annotations),
-        commands=CommandChanges(new=commands),
+        commands=RunCommandChanges(new=commands),
         schedules=ScheduleChanges(occurrences=occurrences),
     )
 
@@ -167,7 +167,7 @@ _RECOUNT_INTERVAL_WHEN_FULL = timedelta(seconds=1)
 _RETRY_AFTER_S = 5.0
 
 
-class BacklogLimiter:
+class RunBacklogLimiter:
     """Rejects submissions while too many accepted runs are waiting for a scheduler to start them."""
 
     def __init__(self, limit: Callable[[], int]) -> None:

@@ -2,8 +2,8 @@
 
 * `processor` runs the pipeline.
 * `health_alerts` raises alerts for members that fail, leave or flap, and for outages of the broker, database or Serf.
-* `delays` raises alerts for missed and endangered deadlines, stuck runs and large backlogs.
-* `routes` decides who is notified of which alerts, and applies quiet hours.
+* `delay_alerts` raises alerts for missed and endangered deadlines, stuck runs and large backlogs.
+* `routing` decides who is notified of which alerts, and applies quiet hours.
 * `grouping` deduplicates alerts and groups them into notifications.
 * `rendering` formats a notification as an email or a webhook payload.
 * `sender` claims notifications and retries them until they are delivered.

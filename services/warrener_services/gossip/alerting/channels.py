@@ -16,9 +16,9 @@ from warrener.config.settings import AlertSettings
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.json_utils import dump_json
 from warrener.scheduling.alerts import redact_secrets, to_single_line
-from warrener_services.gossip.alerting.rendering import LoadedNotification, build_email, build_webhook_payload
+from warrener_services.gossip.alerting.rendering import NotificationWithAlerts, build_email, build_webhook_payload
 from warrener_services.gossip.alerting.smtp import (
-    SendResult,
+    NotificationSendResult,
     SendStatus,
     SmtpSender,
     create_tls_context,
@@ -51,14 +51,14 @@ class WebhookSender:
         if self._secret is not None:
             read_secret_file(self._secret, "WARRENER_WEBHOOK_SECRET")
 
-    async def post(self, name: str, body: Mapping[str, Any]) -> SendResult:
+    async def post(self, name: str, body: Mapping[str, Any]) -> NotificationSendResult:
         """Post a notification to the webhook called `name`, and return the result.
 
         If the response is lost, the notification is posted again. Its `id` lets the receiver detect the duplicate.
         """
         url = self._urls.get(name)
         if url is None:
-            return SendResult("refused", f"{name}: this webhook is no longer configured")
+            return NotificationSendResult("refused", f"{name}: this webhook is no longer configured")
         raw = dump_json(body).encode()
         try:
             headers = {"Content-Type": "application/json", **self._build_signature_headers(raw)}
@@ -67,10 +67,10 @@ class WebhookSender:
         except (httpx.HTTPError, httpx.InvalidURL, InvalidSettingsError) as error:
             reason = redact_secrets(to_single_line(str(error).replace(url, name) or type(error).__name__, 200))
             never_sent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, InvalidSettingsError))
-            return SendResult("retry" if never_sent else "unconfirmed", f"{name}: {reason}")
+            return NotificationSendResult("retry" if never_sent else "unconfirmed", f"{name}: {reason}")
         status = classify_http_status(response.status_code)
         template = "accepted ({})" if status == "sent" else "returned status {}"
-        return SendResult(status, f"{name}: {template.format(response.status_code)}")
+        return NotificationSendResult(status, f"{name}: {template.format(response.status_code)}")
 
     def _build_signature_headers(self, raw: bytes) -> dict[str, str]:
         if self._secret is None:
@@ -93,15 +93,15 @@ class NotificationChannels:
     def __init__(self, servers: SmtpSender, webhooks: WebhookSender) -> None:
         self._servers, self._webhooks = servers, webhooks
 
-    async def send(self, notification: LoadedNotification) -> SendResult:
+    async def send(self, notification: NotificationWithAlerts) -> NotificationSendResult:
         """Try once to send a notification. Errors are returned as the result, so that they do not delay others."""
         try:
             return await self._send(notification)
         except Exception as error:
             log.exception("cannot send notification", notification=notification.row.token)
-            return SendResult("unconfirmed", f"internal error in Warrener: {error}")
+            return NotificationSendResult("unconfirmed", f"internal error in Warrener: {error}")
 
-    async def _send(self, notification: LoadedNotification) -> SendResult:
+    async def _send(self, notification: NotificationWithAlerts) -> NotificationSendResult:
         channel, _, to = notification.row.destination.partition(":")
         if channel == "webhook":
             return await self._webhooks.post(to, build_webhook_payload(notification))

@@ -22,7 +22,7 @@ from pydantic import TypeAdapter
 from warrener.core.json_utils import dump_json
 from warrener.db.rows.alerts import AlertRow, NotificationRow, ProcessedAlerts
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
-from warrener_services.gossip.alerting.routes import AlertDestination
+from warrener_services.gossip.alerting.routing import AlertDestination
 
 MAX_LISTED_ALERTS = 12
 """The maximum number of alerts that a notification lists in full. Further alerts are only counted."""

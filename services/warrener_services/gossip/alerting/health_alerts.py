@@ -1,7 +1,8 @@
 """Derive alerts from the health of members and components. This module does no I/O.
 
-`MemberAlerts` covers members that fail, leave or flap. `OutageAlerts` covers the components that this service cannot
-reach. A lasting outage raises an alert, which is repeated periodically and resolved when the outage ends.
+`MembershipAlertTracker` covers members that fail, leave or flap. `OutageAlertTracker` covers the components that this
+service cannot reach. A lasting outage raises an alert, which is repeated periodically and resolved when the outage
+ends.
 """
 
 from __future__ import annotations
@@ -11,10 +12,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.membership.base import Member
+from warrener.membership.base import GossipMember
 from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gossip.snapshot import MembershipEvent, MembershipEventType
+from warrener_services.gossip.membership_events import MembershipEvent, MembershipEventType
 
 FLAP_THRESHOLD = 3
 FLAP_WINDOW = timedelta(minutes=10)
@@ -26,7 +27,7 @@ A higher threshold means more emails before that happens.
 STABLE_AFTER = timedelta(minutes=5)
 
 
-class MemberAlerts:
+class MembershipAlertTracker:
     """Raises and resolves alerts for cluster hosts (Serf members) that fail, leave or keep failing and recovering.
 
     After a restart, the service does not know which alerts are open, so it reports every recovery. A recovery without
@@ -36,14 +37,14 @@ class MemberAlerts:
     def __init__(self) -> None:
         self._departed: dict[str, MembershipEventType] = {}
         self._failures: dict[str, deque[datetime]] = defaultdict(lambda: deque(maxlen=FLAP_THRESHOLD))
-        self._flapping: dict[str, Member] = {}
+        self._flapping: dict[str, GossipMember] = {}
 
     def handle_changes(self, events: Iterable[MembershipEvent], now: datetime) -> list[Alert]:
         """Return the alerts and resolutions that these membership events cause."""
         hosts = (event for event in events if QUERY_ONLY_TAG not in event.member.tags)
         return [alert for event in hosts for alert in self._handle_change(event.type, event.member, now)]
 
-    def _handle_change(self, change: MembershipEventType, member: Member, now: datetime) -> Iterator[Alert]:
+    def _handle_change(self, change: MembershipEventType, member: GossipMember, now: datetime) -> Iterator[Alert]:
         match change:
             case MembershipEventType.FAILED:
                 self._departed[member.name] = change
@@ -64,7 +65,7 @@ class MemberAlerts:
             case MembershipEventType.UPDATED:
                 pass
 
-    def _handle_failure(self, member: Member, now: datetime) -> Iterator[Alert]:
+    def _handle_failure(self, member: GossipMember, now: datetime) -> Iterator[Alert]:
         failures = self._failures[member.name]
         failures.append(now)
         if member.name in self._flapping:
@@ -95,7 +96,7 @@ class MemberAlerts:
 
 
 def _build_member_alert(
-    kind: AlertKind, member: Member, text: str, *, cause: str = "", resolved: bool = False
+    kind: AlertKind, member: GossipMember, text: str, *, cause: str = "", resolved: bool = False
 ) -> Alert:
     where = f" ({member.address})" if member.address else ""
     return Alert(
@@ -104,7 +105,7 @@ def _build_member_alert(
     )  # fmt: skip
 
 
-def _build_failed_alert(member: Member) -> Alert:
+def _build_failed_alert(member: GossipMember) -> Alert:
     return _build_member_alert(
         AlertKind.MEMBER_FAILED, member,
         "has stopped responding to the other members; its attempts will be requeued when their leases expire",
@@ -112,13 +113,13 @@ def _build_failed_alert(member: Member) -> Alert:
     )  # fmt: skip
 
 
-def _build_left_alert(member: Member) -> Alert:
+def _build_left_alert(member: GossipMember) -> Alert:
     return _build_member_alert(
         AlertKind.MEMBER_LEFT, member, "left the pool gracefully", cause="Its Serf agent was told to leave."
     )
 
 
-def _build_flapping_alert(member: Member) -> Alert:
+def _build_flapping_alert(member: GossipMember) -> Alert:
     return _build_member_alert(
         AlertKind.MEMBER_FLAPPING,
         member,
@@ -128,7 +129,7 @@ def _build_flapping_alert(member: Member) -> Alert:
     )
 
 
-def _build_flapping_resolution(member: Member, departure: MembershipEventType | None) -> Alert:
+def _build_flapping_resolution(member: GossipMember, departure: MembershipEventType | None) -> Alert:
     text = {
         MembershipEventType.FAILED: "has stopped flapping and remains down",
         MembershipEventType.LEFT: "has left the pool",
@@ -185,7 +186,7 @@ class _Outage:
 
 
 @dataclass(slots=True)
-class OutageAlerts:
+class OutageAlertTracker:
     """Raises and resolves alerts for outages of the broker, the database and the Serf agent."""
 
     components: Mapping[str, _MonitoredComponent]

@@ -26,7 +26,7 @@ from random import Random
 
 import structlog
 
-from warrener.broker.base import Broker, Delivery
+from warrener.broker.base import Broker, BrokerDelivery
 from warrener.broker.topology import ALERTS_QUEUE
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import AlertSettings, Settings
@@ -39,19 +39,23 @@ from warrener.db.changes import ChangeSet
 from warrener.db.store import open_store
 from warrener.messages.base import decode
 from warrener.messages.events import AlertMessage
+from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.crash_points import crash_point
 from warrener.runtime.messaging import consume_forever
-from warrener.runtime.supervision import run_with_restarts
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
-from warrener_services.gossip.alerting.delays import DelayMonitor, DelayThresholds
+from warrener_services.gossip.alerting.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 from warrener_services.gossip.alerting.grouping import classify_alerts, get_group_key, group_into_notifications
-from warrener_services.gossip.alerting.health_alerts import MemberAlerts, OutageAlerts, get_monitored_components
-from warrener_services.gossip.alerting.routes import AlertRouter, get_owner_addresses, load_alert_router
-from warrener_services.gossip.alerting.sender import FallbackNotificationSender, NotificationSender, RetryingStore
+from warrener_services.gossip.alerting.health_alerts import (
+    MembershipAlertTracker,
+    OutageAlertTracker,
+    get_monitored_components,
+)
+from warrener_services.gossip.alerting.routing import AlertRouter, get_owner_addresses, load_alert_router
+from warrener_services.gossip.alerting.sender import DatabaseOutageNotifier, NotificationSender, RetryingStore
 from warrener_services.gossip.alerting.smtp import SmtpSender
-from warrener_services.gossip.listener import HealthListener
-from warrener_services.gossip.snapshot import MembershipEvent
+from warrener_services.gossip.health_listener import HealthListener
+from warrener_services.gossip.membership_events import MembershipEvent
 
 log = structlog.get_logger(__name__)
 
@@ -80,7 +84,7 @@ class AlertProcessor(HealthListener):
         process_id: str,
         host: str,
         shards: int,
-        get_thresholds: Callable[[], DelayThresholds] = DelayThresholds,
+        get_thresholds: Callable[[], DelayAlertThresholds] = DelayAlertThresholds,
         lease_s: float = 120.0,
     ) -> None:
         """Create a processor.
@@ -104,10 +108,10 @@ class AlertProcessor(HealthListener):
         self._sender = NotificationSender(
             store=self._store, clock=clock, process_id=process_id, routes=routes, channels=channels, lease_s=lease_s
         )
-        self._fallback_sender = FallbackNotificationSender(channels=channels, routes=routes, process_id=process_id)
-        self._outages = OutageAlerts(get_monitored_components(host))
-        self._members = MemberAlerts()
-        self._delays = DelayMonitor(store, get_thresholds)
+        self._fallback_sender = DatabaseOutageNotifier(channels=channels, routes=routes, process_id=process_id)
+        self._outages = OutageAlertTracker(get_monitored_components(host))
+        self._members = MembershipAlertTracker()
+        self._delays = RunDelayMonitor(store, get_thresholds)
         # The alerts that are not in the database yet, keyed by incident.
         self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}
         self._has_local_alerts, self._has_unprocessed = asyncio.Event(), asyncio.Event()
@@ -188,7 +192,7 @@ class AlertProcessor(HealthListener):
     async def _consume_alerts(self) -> None:
         await consume_forever(self._broker, [ALERTS_QUEUE], self._receive, rng=self._rng, prefetch=_PREFETCH)
 
-    async def _receive(self, deliveries: Sequence[Delivery]) -> None:
+    async def _receive(self, deliveries: Sequence[BrokerDelivery]) -> None:
         messages = self._parse_deliveries(deliveries)
 
         def receive(tx: Transaction) -> None:
@@ -202,7 +206,7 @@ class AlertProcessor(HealthListener):
         crash_point("gossip.received")
         self._has_unprocessed.set()
 
-    def _parse_deliveries(self, deliveries: Iterable[Delivery]) -> list[tuple[Alert, datetime, str]]:
+    def _parse_deliveries(self, deliveries: Iterable[BrokerDelivery]) -> list[tuple[Alert, datetime, str]]:
         """Parse the alerts in messages. Invalid messages are dropped with one log line, however many there are."""
         messages: list[tuple[Alert, datetime, str]] = []
         reasons: list[str] = []
@@ -215,7 +219,7 @@ class AlertProcessor(HealthListener):
             log.warning("dropped invalid alert messages", alerts=len(reasons), reason=reasons[0])
         return messages
 
-    def _parse_delivery(self, delivery: Delivery) -> tuple[Alert, datetime, str]:
+    def _parse_delivery(self, delivery: BrokerDelivery) -> tuple[Alert, datetime, str]:
         """Return the alert in a broker message, with its time and the message's ID.
 
         Any worker can send such a message, so test alerts and run completion alerts raise `InvalidMessageError`.
@@ -360,5 +364,5 @@ async def run_alert_processor(
                 running.cancel()
 
 
-def _build_delay_thresholds(settings: AlertSettings) -> DelayThresholds:
-    return DelayThresholds(settings.alert_backlog, settings.alert_stuck)
+def _build_delay_thresholds(settings: AlertSettings) -> DelayAlertThresholds:
+    return DelayAlertThresholds(settings.alert_backlog, settings.alert_stuck)

@@ -47,7 +47,7 @@ _EMAIL_POLICY = SMTP.clone(max_line_length=76)
 
 
 @dataclass(frozen=True, slots=True)
-class LoadedNotification:
+class NotificationWithAlerts:
     """A notification together with the alerts that it lists as started or resolved."""
 
     row: NotificationRow
@@ -83,7 +83,7 @@ def list_alert_ids(content: NotificationContent) -> list[int]:
 # Text and HTML
 
 
-def format_headline(notification: LoadedNotification) -> str:
+def format_headline(notification: NotificationWithAlerts) -> str:
     """Return a one-line summary of a notification."""
     if notification.content.code:
         return "Confirm your address"
@@ -145,17 +145,17 @@ def _format_title(row: AlertRow) -> str:
     return f"{get_alert_kind_info(row.alert.kind).singular}: {row.alert.subject}"
 
 
-def _format_omitted(notification: LoadedNotification) -> str:
+def _format_omitted(notification: NotificationWithAlerts) -> str:
     return f"And {notification.omitted_count:,} more: warrener admin alerts list" if notification.omitted_count else ""
 
 
-def _format_footer(notification: LoadedNotification) -> str:
+def _format_footer(notification: NotificationWithAlerts) -> str:
     opened, due = notification.row.opened_at, notification.row.due_at
     gathered = f", with alerts collected from {_format_time(opened)} to {_format_time(due)}" if due > opened else ""
     return f"Sent by Warrener{gathered}. All alerts: warrener admin alerts list"
 
 
-def render_text(notification: LoadedNotification) -> str:
+def render_text(notification: NotificationWithAlerts) -> str:
     """Render a notification as plain text."""
     parts = [] if notification.single_alert else [format_headline(notification), ""]
     for row in notification.alert_rows:
@@ -169,7 +169,7 @@ def render_text(notification: LoadedNotification) -> str:
     return "\n".join([*parts, "-- ", _format_footer(notification), ""])
 
 
-def _format_excerpt(notification: LoadedNotification, row: AlertRow) -> str:
+def _format_excerpt(notification: NotificationWithAlerts, row: AlertRow) -> str:
     """Return the tail of an alert's log excerpt. The alerts of a notification share one size limit."""
     return truncate_to_tail(row.alert.excerpt, max(200, MAX_EXCERPT_BYTES // max(1, len(notification.alert_rows))))
 
@@ -204,7 +204,7 @@ _EXCERPT_TEMPLATE = (
 )
 
 
-def render_html(notification: LoadedNotification) -> str:
+def render_html(notification: NotificationWithAlerts) -> str:
     """Render a notification as HTML that loads no external resources."""
     rest = f"<p>{escape(_format_omitted(notification))}</p>\n" if notification.omitted_count else ""
     return _PAGE_TEMPLATE.format(
@@ -215,7 +215,7 @@ def render_html(notification: LoadedNotification) -> str:
     )
 
 
-def _render_alert_html(notification: LoadedNotification, row: AlertRow) -> str:
+def _render_alert_html(notification: NotificationWithAlerts, row: AlertRow) -> str:
     state, title = _format_state(row), _format_title(row)
     details = "".join(
         _DETAIL_TEMPLATE.format(name=name, value=_render_detail_value(name, value))
@@ -239,7 +239,7 @@ def _render_detail_value(name: str, value: str) -> str:
 # Emails and webhook payloads
 
 
-def build_email(notification: LoadedNotification, *, sender: str, recipient: str) -> EmailMessage:
+def build_email(notification: NotificationWithAlerts, *, sender: str, recipient: str) -> EmailMessage:
     """Build the email for a notification. Its Message-ID is the same every time that it is sent."""
     message = EmailMessage(policy=_EMAIL_POLICY)
     message["From"] = Address("Warrener", addr_spec=sender)
@@ -266,7 +266,7 @@ def build_email(notification: LoadedNotification, *, sender: str, recipient: str
     return message
 
 
-def build_webhook_payload(notification: LoadedNotification) -> dict[str, Any]:
+def build_webhook_payload(notification: NotificationWithAlerts) -> dict[str, Any]:
     """Build the JSON payload for a notification. Its `id` is the same every time that it is sent."""
     return {
         "kind": "alerts/1",

@@ -2,7 +2,7 @@
 
 `NotificationSender` sends the notifications in the database. The first alert processor to claim a notification sends
 it. Alerts about an outage of the database itself cannot be stored, so each gossip service sends those directly with
-`FallbackNotificationSender`. `RetryingStore` retries database operations, and thereby detects such outages.
+`DatabaseOutageNotifier`. `RetryingStore` retries database operations, and thereby detects such outages.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, get_retry_delay
 from warrener_services.gossip.alerting.grouping import IncidentChange, NotificationContent
-from warrener_services.gossip.alerting.rendering import LoadedNotification, list_alert_ids
-from warrener_services.gossip.alerting.routes import AlertDestination, AlertRouter
-from warrener_services.gossip.alerting.smtp import SendResult
-from warrener_services.gossip.listener import HealthListener, OutageTracker
+from warrener_services.gossip.alerting.rendering import NotificationWithAlerts, list_alert_ids
+from warrener_services.gossip.alerting.routing import AlertDestination, AlertRouter
+from warrener_services.gossip.alerting.smtp import NotificationSendResult
+from warrener_services.gossip.health_listener import HealthListener, OutageTracker
 
 T = TypeVar("T")
 
@@ -200,29 +200,31 @@ class NotificationSender:
         write_log = log.info if result.status == "sent" else log.warning
         write_log("notification delivery", to=notification.destination, outcome=result.detail, status=result.status)
 
-    async def _try_send(self, notification: NotificationRow) -> tuple[LoadedNotification, SendResult]:
+    async def _try_send(self, notification: NotificationRow) -> tuple[NotificationWithAlerts, NotificationSendResult]:
         """Try to send a notification. Return as much of its content as could be loaded, and the result."""
         try:
             content = NotificationContent.from_json(notification.content)
         except ValueError as error:
             log.error("cannot parse notification", notification=notification.token, reason=str(error))
-            return LoadedNotification(notification, NotificationContent(), ()), SendResult(
+            return NotificationWithAlerts(notification, NotificationContent(), ()), NotificationSendResult(
                 "unconfirmed", "this version of Warrener cannot parse the notification"
             )
-        loaded = LoadedNotification(notification, content, ())
+        loaded = NotificationWithAlerts(notification, content, ())
         try:
             async with asyncio.timeout(_SEND_TIMEOUT_S):
                 rows = await self._store.read(lambda tx: tx.alerts.load(list_alert_ids(content)))
-                loaded = LoadedNotification(notification, content, rows)
+                loaded = NotificationWithAlerts(notification, content, rows)
                 now = self._clock.now()
                 # The notification was due before the quiet hours began, but no processor was running then.
                 if notification.tries == 1 and self._get_next_allowed_time(loaded, now) > now:
-                    return loaded, SendResult("retry", "quiet hours")
+                    return loaded, NotificationSendResult("retry", "quiet hours")
                 return loaded, await self._channels.send(loaded)
         except TimeoutError:
-            return loaded, SendResult("unconfirmed", f"sending timed out after {_SEND_TIMEOUT_S:g} s")
+            return loaded, NotificationSendResult("unconfirmed", f"sending timed out after {_SEND_TIMEOUT_S:g} s")
 
-    def _write_outcome(self, tx: Transaction, loaded: LoadedNotification, result: SendResult, now: datetime) -> None:
+    def _write_outcome(
+        self, tx: Transaction, loaded: NotificationWithAlerts, result: NotificationSendResult, now: datetime
+    ) -> None:
         notification = loaded.row
         if result.status == "sent" or notification.group.startswith(f"{AlertKind.TEST}:"):
             tx.notifications.finish(notification, now, _format_outcome(result))
@@ -238,18 +240,18 @@ class NotificationSender:
                 notification, again_at, _format_outcome(result), sealed=result.status != "retry"
             )
 
-    def _get_next_allowed_time(self, loaded: LoadedNotification, moment: datetime) -> datetime:
+    def _get_next_allowed_time(self, loaded: NotificationWithAlerts, moment: datetime) -> datetime:
         if not loaded.alert_rows:
             return moment
         # All alerts in a notification have the same quiet hours, because those are part of the group key.
         return self._routes.get_next_allowed_time(loaded.alert_rows[0].alert, loaded.row.destination, moment)
 
 
-def _get_send_retry_delay(result: SendResult, tries: int) -> timedelta:
+def _get_send_retry_delay(result: NotificationSendResult, tries: int) -> timedelta:
     return _REJECTED_RETRY_DELAY if result.status == "refused" else get_retry_delay(tries)
 
 
-def _format_outcome(result: SendResult) -> str:
+def _format_outcome(result: NotificationSendResult) -> str:
     return f"{_STATUS_LABELS[result.status]}: {result.detail}"
 
 
@@ -265,7 +267,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(slots=True)
-class _DestinationState:
+class _OutageNotificationState:
     """The database outage that a recipient was last told about, and the earliest time for its next notification."""
 
     notified_outage_at: datetime | None = None
@@ -273,7 +275,7 @@ class _DestinationState:
     tries: int = 0
 
 
-class FallbackNotificationSender:
+class DatabaseOutageNotifier:
     """Sends the alert about a database outage directly, because it cannot be stored like other alerts.
 
     Each destination is notified once per outage, and at most once per alert window.
@@ -281,20 +283,24 @@ class FallbackNotificationSender:
 
     def __init__(self, *, channels: NotificationChannels, routes: AlertRouter, process_id: str) -> None:
         self._channels, self._routes, self._process_id = channels, routes, process_id
-        self._destinations: dict[str, _DestinationState] = {}
+        self._destinations: dict[str, _OutageNotificationState] = {}
 
     async def notify(self, alert: Alert, since: datetime, now: datetime) -> None:
         """Send the outage alert to each destination that has not had it yet. Call this repeatedly during the outage."""
         async with asyncio.TaskGroup() as tasks:
             for destination in self._routes.get_destinations(alert):
-                state = self._destinations.setdefault(destination.address, _DestinationState())
+                state = self._destinations.setdefault(destination.address, _OutageNotificationState())
                 if state.notified_outage_at != since and now >= state.not_before:
                     tasks.create_task(
                         self._send(state, destination, self._build_notification(alert, since, destination), now)
                     )
 
     async def _send(
-        self, state: _DestinationState, destination: AlertDestination, loaded: LoadedNotification, now: datetime
+        self,
+        state: _OutageNotificationState,
+        destination: AlertDestination,
+        loaded: NotificationWithAlerts,
+        now: datetime,
     ) -> None:
         result = await self._channels.send(loaded)
         log.warning("notification delivery without the database", to=destination.address, outcome=result.detail)
@@ -304,12 +310,14 @@ class FallbackNotificationSender:
         else:
             state.notified_outage_at, state.not_before, state.tries = loaded.row.opened_at, now + destination.window, 0
 
-    def _build_notification(self, alert: Alert, since: datetime, destination: AlertDestination) -> LoadedNotification:
+    def _build_notification(
+        self, alert: Alert, since: datetime, destination: AlertDestination
+    ) -> NotificationWithAlerts:
         row = AlertRow(0, alert, since, alert.incident)
         content = NotificationContent()
         content.add(IncidentChange(row, resolved=False))
         token = hashlib.blake2b(f"{since.isoformat()} {self._process_id}".encode(), digest_size=12).hexdigest()
-        return LoadedNotification(
+        return NotificationWithAlerts(
             NotificationRow(token, destination.address, "direct", content.to_json(), since, since, since, 0.0),
             content,
             [row],

@@ -49,7 +49,7 @@ class SmtpServer:
 
 
 @dataclass(frozen=True, slots=True)
-class SendResult:
+class NotificationSendResult:
     """The result of trying to send a notification.
 
     `status` is `sent`, `retry` (no server accepted it), `unconfirmed` (a server may have accepted it) or
@@ -146,10 +146,10 @@ class SmtpSender:
                 "put the password in a file with mode 0600, and set WARRENER_MAIL_SECRET to that file's path"
             )
 
-    async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
+    async def send(self, mail: EmailMessage, recipient: str) -> NotificationSendResult:
         """Send an email, trying the servers in turn."""
         if not self._servers:
-            return SendResult("retry", "no mail server is set: WARRENER_MAIL_SERVERS")
+            return NotificationSendResult("retry", "no mail server is set: WARRENER_MAIL_SERVERS")
         raw, name = mail.as_bytes(), str(mail["Message-ID"])
         # First try the server that may already have accepted this email, because only that server knows its Message-ID.
         preferred = self._unconfirmed.get(name)
@@ -166,9 +166,9 @@ class SmtpSender:
             if result.status == "sent":
                 self._servers.sort(key=lambda other: other != server)
                 break
-        return SendResult(_combine_statuses(statuses), "; ".join(details))
+        return NotificationSendResult(_combine_statuses(statuses), "; ".join(details))
 
-    async def check_servers(self) -> list[SendResult]:
+    async def check_servers(self) -> list[NotificationSendResult]:
         """Test each server as far as is possible without sending an email."""
         async with asyncio.TaskGroup() as group:
             tasks = [
@@ -179,8 +179,8 @@ class SmtpSender:
 
     async def _try_server(
         self, server: SmtpServer, raw: bytes | None, recipient: str, *, timeout_s: float
-    ) -> SendResult:
-        progress = _SmtpProgress()
+    ) -> NotificationSendResult:
+        progress = _SmtpSessionState()
         client = aiosmtplib.SMTP(
             hostname=server.host, port=server.port, timeout=_STEP_TIMEOUT_S, use_tls=server.scheme == "smtps",
             start_tls=False, tls_context=self._tls if server.scheme == "smtps" else None,
@@ -192,16 +192,16 @@ class SmtpSender:
             with suppress(aiosmtplib.SMTPException, OSError):
                 # The server has accepted the email, so a failed QUIT does not matter.
                 await client.quit(timeout=_QUIT_TIMEOUT_S)
-            return SendResult("sent", f"{server}: {detail}")
+            return NotificationSendResult("sent", f"{server}: {detail}")
         except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettingsError) as error:
             if progress.status == "refused" and not _is_permanent(error):
                 progress.status = "retry"
             reason = _describe_error(error, server, progress)
-            return SendResult(progress.status, f"{server}: {reason}")
+            return NotificationSendResult(progress.status, f"{server}: {reason}")
         finally:
             client.close()
 
-    async def _open_session(self, client: aiosmtplib.SMTP, server: SmtpServer, progress: _SmtpProgress) -> None:
+    async def _open_session(self, client: aiosmtplib.SMTP, server: SmtpServer, progress: _SmtpSessionState) -> None:
         await client.connect()
         if server.scheme == "smtp":
             progress.step = "STARTTLS"
@@ -215,7 +215,7 @@ class SmtpSender:
         await client.mail(self.sender)
 
     async def _send_data(
-        self, client: aiosmtplib.SMTP, raw: bytes | None, recipient: str, progress: _SmtpProgress
+        self, client: aiosmtplib.SMTP, raw: bytes | None, recipient: str, progress: _SmtpSessionState
     ) -> str:
         """Send the email, unless `raw` is `None`, and return a description of the server's response."""
         if raw is None:
@@ -233,7 +233,7 @@ class SmtpSender:
 
 
 @dataclass(slots=True)
-class _SmtpProgress:
+class _SmtpSessionState:
     """The current step of an SMTP session, and the status to report if the session fails at this step."""
 
     step: str = "connection"
@@ -251,7 +251,7 @@ def _is_permanent(error: BaseException) -> bool:
 
 
 # one message for each kind of error
-def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpProgress) -> str:  # noqa: PLR0911
+def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpSessionState) -> str:  # noqa: PLR0911
     for cause in _iter_causes(error):
         if isinstance(cause, ssl.SSLCertVerificationError):
             reason = to_single_line(cause.verify_message or str(cause), _MAX_ERROR_CHARS)

@@ -12,15 +12,15 @@ from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
 from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import dump_json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageAddress, DispatchBatch
+from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageDownloadLink, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
-from warrener.messages.usage import parse_progress
-from warrener.scheduling.credit import LONG_TASK_DURATION, compute_batch_size
+from warrener.messages.usage_and_progress import parse_progress
+from warrener.scheduling.attempt_progress import format_progress_line
+from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
-from warrener.scheduling.progress import format_progress_line
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, build_attempt_spec
 from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
@@ -176,7 +176,7 @@ def _serialize_package_address(tick: Tick, digest: str | None) -> str:
     if digest is None or (package := tick.tx.packages.get_complete(digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
-    address = CodePackageAddress(chunks=len(package.chunks), until_s=until_s, signature=package.sign(until_s))
+    address = CodePackageDownloadLink(chunks=len(package.chunks), until_s=until_s, signature=package.sign(until_s))
     return f',"code_address":{address.model_dump_json()}'
 
 

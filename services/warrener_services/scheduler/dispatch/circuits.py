@@ -10,10 +10,10 @@ from datetime import timedelta
 from itertools import takewhile
 
 from warrener.core.errors import FailureCause
-from warrener.core.task_states import TaskState, Transition
-from warrener.db.rows.events import InboxItemType
+from warrener.core.task_states import TaskState, TaskTransition
+from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.usage import ProgressReport
+from warrener.messages.usage_and_progress import ProgressReport
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -42,7 +42,7 @@ def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
         if circuit.name not in events.probing_attempts.values() and not any(
             dispatched_at and dispatched_at > circuit.at for dispatched_at in dispatch_times
         ):
-            tick.add_inbox_item(InboxItemType.PROBE, circuit.name, str(min(tick.state.epochs)))
+            tick.add_inbox_item(EventProcessorInboxType.PROBE, circuit.name, str(min(tick.state.epochs)))
     return 0
 
 
@@ -72,13 +72,13 @@ def record_target_response(tick: Tick, row: TaskRow) -> None:
         circuit.next_try_at and (was_probing or (row.dispatched_at or tick.now) > circuit.at)
     ):
         del events.circuits[circuit.name]
-        tick.add_inbox_item(InboxItemType.UP, circuit.name)
+        tick.add_inbox_item(EventProcessorInboxType.UP, circuit.name)
 
 
 def _count_fault(tick: Tick, name: str, message: str) -> Circuit:
     circuits = tick.state.events.circuits
     circuits[name] = circuits.get(name, Circuit(name, tick.now)).record_fault(message, tick.now)
-    tick.add_inbox_item(InboxItemType.DOWN, name, message)
+    tick.add_inbox_item(EventProcessorInboxType.DOWN, name, message)
     return circuits[name]
 
 
@@ -94,13 +94,13 @@ def handle_target_down(tick: Tick, row: TaskRow, message: str) -> bool:
     circuit = _count_fault(tick, name, message)
     if circuit.opened_at is None and row.attempt >= MAX_TARGET_FAULTS:
         last = takewhile(
-            lambda attempt: attempt.transition == Transition.REPEAT, reversed(tick.tx.tasks.list_attempts(row.ref))
+            lambda attempt: attempt.transition == TaskTransition.REPEAT, reversed(tick.tx.tasks.list_attempts(row.ref))
         )
         faults = sum(attempt.cause == FailureCause.TARGET_DOWN and not attempt.was_circuit_open for attempt in last)
         if faults + 1 >= MAX_TARGET_FAULTS:
             return False
     is_open = circuit.opened_at is not None
     message = f"its circuit is open: {message}" if is_open else message
-    tick.record_attempt(row, Transition.REPEAT, FailureCause.TARGET_DOWN, message, was_circuit_open=is_open)
-    tick.schedule_attempt(row, Transition.REPEAT, tick.now + _FAULT_RETRY_DELAY)
+    tick.record_attempt(row, TaskTransition.REPEAT, FailureCause.TARGET_DOWN, message, was_circuit_open=is_open)
+    tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now + _FAULT_RETRY_DELAY)
     return True

@@ -15,25 +15,26 @@ from collections.abc import Sequence
 from operator import itemgetter
 
 from warrener.core.ids import WorkerName
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import Transition
+from warrener.core.task_states import TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.credit import LONG_TASK_DURATION
+from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
 from warrener.scheduling.placement.costs import BackfillWindow
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.task_policy import CorruptPolicy
+from warrener.scheduling.task_policy import CorruptTaskPolicy
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
-from warrener_services.scheduler.dispatch.budget import DispatchBudget
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer
 from warrener_services.scheduler.dispatch.reservations import get_unreserved_backfill_window
+from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec, check_next_spec
-from warrener_services.scheduler.lifecycle.sites import check_site_conflict
+from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault, has_valid_numbers
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, BLOCKED_BY_PAUSE, BLOCKED_BY_RESERVE
 from warrener_services.scheduler.state.run_times import (
@@ -43,7 +44,6 @@ from warrener_services.scheduler.state.run_times import (
     get_backfill_duration_s,
     get_expected_s,
 )
-from warrener_services.scheduler.state.validation import find_row_fault, has_valid_numbers
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick
@@ -265,7 +265,7 @@ class _QueueDispatcher:
         """Return a task's current scheduling key, or dequeue the task and return None if it cannot start."""
         tick, state = self._tick, self._state
         # The row may have been corrupted while the task was waiting. Validating the spec too would take too long.
-        if (type(row.policy) is CorruptPolicy or not has_valid_numbers(row)) and (fault := find_row_fault(row)):
+        if (type(row.policy) is CorruptTaskPolicy or not has_valid_numbers(row)) and (fault := find_row_fault(row)):
             state.quarantine_row(row.ref, fault, tick.now)
         if state.quarantine and state.quarantine.holds(row.ref, tick.now):
             state.ready_queues.edit_window(row.scheduling_key).discard(row.ref)
@@ -448,7 +448,7 @@ class _QueueDispatcher:
         has_start_timeout = row.due_at is not None
         tick.transition(
             row,
-            Transition.DISPATCH,
+            TaskTransition.DISPATCH,
             attempt=tick.config.get_next_attempt(row),
             worker=worker,
             instance_id=None,

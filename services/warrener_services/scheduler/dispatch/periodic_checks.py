@@ -16,10 +16,10 @@ from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.worker_matching import MatchBudget, explain_no_match
-from warrener_services.scheduler.dispatch.budget import count_reserved_in_flight, has_strict_reserve
-from warrener_services.scheduler.dispatch.candidates import build_base_candidate, build_empty_node
-from warrener_services.scheduler.lifecycle.sites import get_required_location
+from warrener.workflow.worker_matching import WorkerMatchingBudget, explain_no_match
+from warrener_services.scheduler.dispatch.placement_inputs import build_base_candidate, build_empty_node
+from warrener_services.scheduler.dispatch.slot_budget import count_reserved_in_flight, has_strict_reserve
+from warrener_services.scheduler.lifecycle.site_pinning import get_required_location
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
     BLOCKED_BY_LIMIT,
@@ -180,7 +180,7 @@ def _alert_unmatched(tick: Tick) -> None:
                 ),
                 row,
             )
-    before, state.queue_alerts.unmatched, budget = state.queue_alerts.unmatched, set(), MatchBudget()
+    before, state.queue_alerts.unmatched, budget = state.queue_alerts.unmatched, set(), WorkerMatchingBudget()
     for subject, row in islice(first_tasks.items(), _MAX_MATCH_CHECKS):
         workers = [entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", entry.site)]
         entry = build_base_candidate(state, row, row.scheduling_key.need, None)

@@ -18,20 +18,25 @@ from typing import NamedTuple
 from warrener.core.ids import WorkerName
 from warrener.core.task_queues import TaskQueue, get_queue_app
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.placement.capacity import FreeCapacity, PlacementCostTable, get_locality_wait_s
 from warrener.scheduling.placement.costs import PlacementCandidate
+from warrener.scheduling.placement.greedy_placement import FreeCapacity, PlacementCostTable, get_locality_wait_s
 from warrener.scheduling.placement.resources import NO_RESOURCES, ONE_SLOT, get_cache_keys
-from warrener.scheduling.placement.strategies import GroupAssignment, TaskGroup, build_placement, get_placement_strategy
+from warrener.scheduling.placement.strategies import (
+    IdenticalTaskGroup,
+    NodeAssignment,
+    build_placement,
+    get_placement_strategy,
+)
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.dispatch import reservations
-from warrener_services.scheduler.dispatch.budget import DispatchBudget
-from warrener_services.scheduler.dispatch.candidates import (
+from warrener_services.scheduler.dispatch.placement_inputs import (
     build_base_candidate,
     build_placement_nodes,
     get_dedication_keys,
     iter_affinity_costs,
 )
-from warrener_services.scheduler.lifecycle.sites import get_required_location
+from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
+from warrener_services.scheduler.lifecycle.site_pinning import get_required_location
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH
@@ -95,7 +100,7 @@ class TaskPlacer:
         self._capacity: FreeCapacity | None = None
         self._shared: list[TaskRow] = []
         self._chosen: list[tuple[TaskRow, PlacementCandidate, int, int]] = []
-        self._blocked: list[TaskGroup] = []
+        self._blocked: list[IdenticalTaskGroup] = []
 
     def can_use_shared_queue(self, row: TaskRow, scheduling_key: SchedulingKey, seconds: float | None) -> bool:
         """Return whether a task with this expected run time may go to the broker queue that all workers share."""
@@ -161,7 +166,7 @@ class TaskPlacer:
                 capacity.find_cheapest(candidate._replace(expected_duration_s=0.0, max_duration_s=0.0)) is not None
             )
             if not is_task_specific and not candidate.affinity_costs:
-                self._blocked.append(TaskGroup(candidate, len(ready_queue.window), _BLOCKED_COST_MS))
+                self._blocked.append(IdenticalTaskGroup(candidate, len(ready_queue.window), _BLOCKED_COST_MS))
             return PlacementFailure(BLOCKED_BY_CAPACITY, candidate, is_task_specific)
         if (
             reserved_worker is None
@@ -213,14 +218,14 @@ class TaskPlacer:
                 rows[candidate].append(row)
                 greedy.append((candidate, n, cost))
         groups = [
-            *(TaskGroup(candidate, len(members), _UNPLACED_COST_MS) for candidate, members in rows.items()),
+            *(IdenticalTaskGroup(candidate, len(members), _UNPLACED_COST_MS) for candidate, members in rows.items()),
             *self._blocked,
         ]
         load.placement_method = "greedy"
         if not rows or len(groups) < 2 or len(cost_table.nodes) < 2:  # noqa: PLR2004
             return
         numbers = {candidate: k for k, candidate in enumerate(rows)}
-        assignments = [GroupAssignment(numbers[candidate], n, 1, ms) for candidate, n, ms in greedy]
+        assignments = [NodeAssignment(numbers[candidate], n, 1, ms) for candidate, n, ms in greedy]
         initial = build_placement(groups, assignments, "greedy")
         best = get_placement_strategy(self._tick.config.placement_strategy).improve(groups, cost_table, initial)
         moves = [(groups[k].candidate, n) for k, n, tasks, _ in best.assignments if k < len(rows) for _ in range(tasks)]

@@ -1,7 +1,7 @@
 """Worker reservations, each of which keeps capacity on one worker for a ready task.
 
-`warrener.scheduling.placement.capacity` explains the algorithm. A task with a reservation holds no other resource.
-Reservations exist only in memory, so a scheduler that takes over creates them again. Schedulers publish their
+`warrener.scheduling.placement.greedy_placement` explains the algorithm. A task with a reservation holds no other
+resource. Reservations exist only in memory, so a scheduler that takes over creates them again. Schedulers publish their
 reservations to each other in their demand messages.
 """
 
@@ -14,15 +14,15 @@ from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.control import ReservationHint
-from warrener.scheduling.placement.capacity import (
+from warrener.messages.control import WorkerReservationHint
+from warrener.scheduling.placement.costs import BackfillWindow, PlacementCandidate
+from warrener.scheduling.placement.greedy_placement import (
     ExpectedRelease,
     FreeCapacity,
     choose_reserved_worker,
     compute_vacancy,
     get_max_remaining_s,
 )
-from warrener.scheduling.placement.costs import BackfillWindow, PlacementCandidate
 from warrener.scheduling.placement.resources import UNLIMITED, ResourceVector
 from warrener_services.scheduler.state.attempts import WorkerReservation
 from warrener_services.scheduler.state.peers import DEMAND_TTL
@@ -135,10 +135,10 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
     return compute_vacancy(ResourceVector(need), ResourceVector(free), releases).backfill
 
 
-def iter_published_reservations(tick: Tick) -> Iterator[tuple[str, ReservationHint]]:
+def iter_published_reservations(tick: Tick) -> Iterator[tuple[str, WorkerReservationHint]]:
     """Yield this scheduler's reservations, by worker name, in the form used by demand messages."""
     for load in tick.state.attempts.queue_loads.values():
         for task, worker, (in_s, _, spare), at in load.reservations.values():
             within_s = max(0.0, in_s - (tick.now - at).total_seconds()) if in_s <= MAX_DURATION_S else None
             amounts = [min(max(0, amount), UNLIMITED) for amount in spare]
-            yield worker, ReservationHint(run=task.run, n=task.n, within_s=within_s, spare=amounts)
+            yield worker, WorkerReservationHint(run=task.run, n=task.n, within_s=within_s, spare=amounts)

@@ -17,28 +17,34 @@ from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.core.timezones import SECOND
-from warrener.db.rows.events import ConsumerRow, DeliveryOutcome, DeliveryRow, JournalEntryRow, PendingBatchRow
+from warrener.db.rows.events import (
+    EventConsumerRow,
+    EventDeliveryOutcome,
+    EventDeliveryRow,
+    EventJournalEntryRow,
+    PendingEventBatchRow,
+)
 from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.scheduling.alerts import to_single_line
-from warrener.scheduling.partitions import rank_version_state
+from warrener.scheduling.dataset_paths import rank_version_state
 from warrener.workflow.spec.triggers import get_quorum
 from warrener_services.scheduler.events.consumer_actions import (
     BlockReason,
-    ConsumerActions,
-    ParsedEntry,
-    RunFactoryState,
+    EventConsumerActions,
+    ParsedJournalEntry,
+    RunCreationContext,
     parse_entry,
 )
 
 _DUE_BATCH_LIMIT = 500
 
 
-def get_batch_offsets(row: PendingBatchRow | None) -> list[int]:
+def get_batch_offsets(row: PendingEventBatchRow | None) -> list[int]:
     """Return the offsets of the entries in a pending batch."""
     return [] if row is None else json.loads(row.offsets)
 
 
-class PendingBatches:
+class PendingEventBatches:
     """The batches of events that one trigger or event source has collected but not yet acted on.
 
     The batches that are due are loaded up front, and the others on demand by key.
@@ -49,11 +55,11 @@ class PendingBatches:
         due = self._rows.list_due(journal.now, _DUE_BATCH_LIMIT, consumer=consumer)
         self.loaded_until = due[-1].due_at if len(due) == _DUE_BATCH_LIMIT else None
         """If not None, more batches may be due from this time on than were loaded."""
-        self._stored: dict[str, PendingBatchRow | None] = {row.key: row for row in due}
+        self._stored: dict[str, PendingEventBatchRow | None] = {row.key: row for row in due}
         self._current = dict(self._stored)
         self._due = sorted((row.due_at or MAX_DATETIME, row.key) for row in due)
 
-    def get(self, key: str) -> PendingBatchRow | None:
+    def get(self, key: str) -> PendingEventBatchRow | None:
         if key not in self._current:
             self._current[key] = self._stored[key] = self._rows.get_one((self._consumer, key))
         return self._current[key]
@@ -69,7 +75,7 @@ class PendingBatches:
         superseded: Sequence[Sequence[int]] = (),
         is_quorum: bool = False,
     ) -> None:
-        self._current[key] = PendingBatchRow(
+        self._current[key] = PendingEventBatchRow(
             self._consumer, key, dump_json(offsets), size, at, due_at, dump_json(superseded), is_quorum
         )
         if due_at is not None:
@@ -82,7 +88,7 @@ class PendingBatches:
     def remove(self, key: str) -> None:
         self._current[key] = None
 
-    def get_first_due(self, until: datetime) -> PendingBatchRow | None:
+    def get_first_due(self, until: datetime) -> PendingEventBatchRow | None:
         """Return the batch that is due first, if it is due by `until`."""
         while self._due and self._due[0][0] <= until:
             due_at, key = self._due[0]
@@ -117,16 +123,16 @@ _SHORT_RETRY_DELAY = timedelta(seconds=0.1)
 class EventConsumer:
     """Processes the new journal entries of one workflow trigger or event source, within one transaction."""
 
-    def __init__(self, journal: EventJournal, row: ConsumerRow, run_factory: RunFactoryState) -> None:
+    def __init__(self, journal: EventJournal, row: EventConsumerRow, run_factory: RunCreationContext) -> None:
         self._journal, self._row, self._rule, self._offset = journal, row, json.loads(row.rule), row.offset
-        self._actions = ConsumerActions(journal, row, self._rule, run_factory)
-        self._pending_batches = PendingBatches(journal, row.name)
+        self._actions = EventConsumerActions(journal, row, self._rule, run_factory)
+        self._pending_batches = PendingEventBatches(journal, row.name)
         self._rate_windows = defaultdict[str, deque[float]](
             deque, {name: deque(timestamps) for name, timestamps in json.loads(row.recent).items()}
         )
-        self._parsed: dict[int, ParsedEntry | None] = {}
-        self._deliveries: dict[int, DeliveryRow] = {}
-        self._originals: dict[str | None, DeliveryRow] = {}
+        self._parsed: dict[int, ParsedJournalEntry | None] = {}
+        self._deliveries: dict[int, EventDeliveryRow] = {}
+        self._originals: dict[str | None, EventDeliveryRow] = {}
         """The latest event for each key that was not a duplicate."""
         self._revived = 0
         """The number of entries that an earlier pass counted as superseded and that get a new outcome in this one."""
@@ -144,10 +150,10 @@ class EventConsumer:
         counts.update(
             delivery.outcome
             for delivery in self._deliveries.values()
-            if delivery.outcome not in (DeliveryOutcome.HELD, DeliveryOutcome.DEAD)
+            if delivery.outcome not in (EventDeliveryOutcome.HELD, EventDeliveryOutcome.DEAD)
         )
         if self._revived:
-            counts[DeliveryOutcome.SUPERSEDED] -= self._revived
+            counts[EventDeliveryOutcome.SUPERSEDED] -= self._revived
         journal.rows.consumers.put(
             self._row._replace(
                 offset=self._offset,
@@ -160,13 +166,13 @@ class EventConsumer:
             )
         )
         if dead := next(
-            (delivery for delivery in self._deliveries.values() if delivery.outcome == DeliveryOutcome.DEAD), None
+            (delivery for delivery in self._deliveries.values() if delivery.outcome == EventDeliveryOutcome.DEAD), None
         ):
             journal.add_alert(
                 build_dead_letter_alert(self._row, f"could not process the event {dead.offset}: {dead.detail}")
             )
 
-    def _drain(self, entries: deque[JournalEntryRow], *, is_last_page: bool) -> bool:
+    def _drain(self, entries: deque[EventJournalEntryRow], *, is_last_page: bool) -> bool:
         """Process new journal entries and due event batches in chronological order.
 
         Return whether nothing is left to do.
@@ -190,7 +196,7 @@ class EventConsumer:
             if journal.is_over_budget:
                 return False
 
-    def _read_next_entries(self) -> tuple[Sequence[JournalEntryRow], bool]:
+    def _read_next_entries(self) -> tuple[Sequence[EventJournalEntryRow], bool]:
         """Return the next journal entries for this consumer to process, and whether they are the last ones.
 
         Entries that are marked for replay come before those after the consumer's offset.
@@ -198,7 +204,7 @@ class EventConsumer:
         rows = self._journal.rows
         name = self._row.name
         limit = 1 if self._row.is_stalled else ENTRY_BATCH_SIZE
-        if replayed := rows.deliveries.find(limit // 10 + 1, consumer=name, outcome=DeliveryOutcome.REPLAYED):
+        if replayed := rows.deliveries.find(limit // 10 + 1, consumer=name, outcome=EventDeliveryOutcome.REPLAYED):
             entries, page_ends = rows.entries.list_where_in("offset", (item.offset for item in replayed)), [0]
             rows.deliveries.delete(
                 (name, offset) for offset in {item.offset for item in replayed} - {item.offset for item in entries}
@@ -222,13 +228,13 @@ class EventConsumer:
             self._originals = {keys[item.key]: item for item in rows.deliveries.list_where_in("key", keys)}
         return entries[:parsed_count], not page_ends and parsed_count == len(entries)
 
-    def _parse_entries(self, entries: Iterable[JournalEntryRow], *, may_stop: bool = False) -> int:
+    def _parse_entries(self, entries: Iterable[EventJournalEntryRow], *, may_stop: bool = False) -> int:
         """Parse journal entries according to the consumer's rule, cache the results, and return how many were parsed.
 
         With `may_stop`, parsing stops when it has used up a budget of its own, which leaves time to process those
         entries.
         """
-        journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedEntry | None]()
+        journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedJournalEntry | None]()
         for entry in entries:
             with journal.open_budget() as eval_budget:
                 found[entry.offset] = parse_entry(self._rule, entry, eval_budget)
@@ -242,12 +248,12 @@ class EventConsumer:
         for parsed in announced:
             if not rank_version_state(state := versions[parsed.version].state):
                 found[parsed.entry.offset] = parsed._replace(
-                    outcome=DeliveryOutcome.WITHDRAWN, detail=f"its version is {state}"
+                    outcome=EventDeliveryOutcome.WITHDRAWN, detail=f"its version is {state}"
                 )
         self._parsed |= found
         return len(found)
 
-    def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedEntry]:
+    def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedJournalEntry]:
         """Return the parsed journal entries at these offsets, except those that the consumer should no longer act on.
 
         An outcome is recorded for each entry that is left out, for example because its data set version was retracted
@@ -261,30 +267,30 @@ class EventConsumer:
             if item is not None and item.outcome is None:
                 found.append(item)
             elif item is not None:
-                self._record_outcome([item], item.outcome or DeliveryOutcome.FILTERED, item.detail)
+                self._record_outcome([item], item.outcome or EventDeliveryOutcome.FILTERED, item.detail)
             else:
-                self._deliveries[offset] = DeliveryRow(
-                    self._row.name, offset, DeliveryOutcome.FILTERED, self._journal.now
+                self._deliveries[offset] = EventDeliveryRow(
+                    self._row.name, offset, EventDeliveryOutcome.FILTERED, self._journal.now
                 )
         return found
 
-    def _handle_entry(self, entry: JournalEntryRow) -> None:
+    def _handle_entry(self, entry: EventJournalEntryRow) -> None:
         is_replayed, self._offset = entry.offset <= self._offset, max(self._offset, entry.offset)
         for parsed in self._load_valid_entries([entry.offset]) if is_replayed or self._parsed[entry.offset] else ():
             first = self._originals.get(parsed.key)
             if first is not None and entry.at - first.at < self._rule["expire"] * SECOND:
-                self._record_outcome([parsed], DeliveryOutcome.DUPLICATE, f"of the event {first.offset}")
+                self._record_outcome([parsed], EventDeliveryOutcome.DUPLICATE, f"of the event {first.offset}")
             elif not is_replayed and self._get_next_allowed_at("drop_above", entry.at) > entry.at:
-                self._record_outcome([parsed], DeliveryOutcome.DROPPED, "the drop_above rate limit was exceeded")
+                self._record_outcome([parsed], EventDeliveryOutcome.DROPPED, "the drop_above rate limit was exceeded")
             else:
                 if not is_replayed:
                     self._record_rate("drop_above", entry.at)
-                self._record_outcome([parsed], DeliveryOutcome.HELD)
+                self._record_outcome([parsed], EventDeliveryOutcome.HELD)
                 self._add_to_quorum(parsed) if len(self._rule.get("datasets", ())) > 1 else self._add_to_batch(
                     [parsed], entry.at
                 )
 
-    def _add_to_quorum(self, parsed: ParsedEntry) -> None:
+    def _add_to_quorum(self, parsed: ParsedJournalEntry) -> None:
         """Collect a data set announcement for a trigger that needs several data sets for the same key.
 
         Once enough of them have been announced, the announcements are passed on together to `_add_to_batch`.
@@ -305,7 +311,7 @@ class EventConsumer:
                 key, _list_offsets(members), at, at + rule["wait"] * SECOND if "wait" in rule else None, is_quorum=True
             )
 
-    def _add_to_batch(self, group: Sequence[ParsedEntry], at: datetime) -> None:
+    def _add_to_batch(self, group: Sequence[ParsedJournalEntry], at: datetime) -> None:
         """Add events to the consumer's pending batch, which is due now unless its rule batches or debounces events.
 
         With `debounce` or `consume: latest`, the events replace the older ones in the batch.
@@ -337,7 +343,7 @@ class EventConsumer:
         else:
             batches.hold(key, offsets, first_at, first_at + batch["wait"] * SECOND, size)
 
-    def _flush_batch(self, row: PendingBatchRow) -> bool:
+    def _flush_batch(self, row: PendingEventBatchRow) -> bool:
         """Run the consumer's action, such as starting a run, on a batch of events that is due, and delete the batch.
 
         If the batch was collecting announcements of several data sets, they are instead passed on to `_add_to_batch`,
@@ -353,20 +359,20 @@ class EventConsumer:
         if row.is_quorum and _count_datasets(entries) < get_quorum(self._rule):
             self._record_outcome(
                 entries,
-                DeliveryOutcome.INCOMPLETE,
+                EventDeliveryOutcome.INCOMPLETE,
                 f"only {_count_datasets(entries)} of the data sets arrived before `wait` expired",
             )
         elif row.is_quorum:
             self._add_to_batch(entries, row.due_at or row.at)
         elif entries := self._filter_complete(entries) or self._fall_back(row):
             try:
-                self._record_outcome(entries, DeliveryOutcome.TAKEN, run=self._actions.apply(entries))
+                self._record_outcome(entries, EventDeliveryOutcome.TAKEN, run=self._actions.apply(entries))
                 self._record_rate("throttle", self._journal.now)
             except (TaskFailedError, InvalidWorkflowError) as error:
-                self._record_outcome(entries, DeliveryOutcome.DEAD, str(error))
+                self._record_outcome(entries, EventDeliveryOutcome.DEAD, str(error))
         return True
 
-    def _fall_back(self, row: PendingBatchRow) -> list[ParsedEntry]:
+    def _fall_back(self, row: PendingEventBatchRow) -> list[ParsedJournalEntry]:
         """Return the newest usable data set announcements among those that a batch's announcements had replaced.
 
         They are used if the batch's own announcements were retracted or failed a quality check.
@@ -374,12 +380,12 @@ class EventConsumer:
         for offsets in reversed(json.loads(row.superseded)):
             self._revived += sum(offset not in self._deliveries for offset in offsets)
             usable = self._load_valid_entries(offsets)
-            self._record_outcome(usable, DeliveryOutcome.HELD)
+            self._record_outcome(usable, EventDeliveryOutcome.HELD)
             if taken := self._filter_complete(usable):
                 return taken
         return []
 
-    def _filter_complete(self, group: list[ParsedEntry]) -> list[ParsedEntry]:
+    def _filter_complete(self, group: list[ParsedJournalEntry]) -> list[ParsedJournalEntry]:
         """Return the announcements whose key still has enough data sets for the trigger to fire.
 
         A retraction can leave a key with too few. Its announcements then go back to waiting for the missing data sets.
@@ -423,7 +429,7 @@ class EventConsumer:
         """Prefix a deduplication key with the consumer's name, so that it is unique and one index can find it."""
         return key and f"{self._row.name} {key}"
 
-    def _supersede_older(self, group: Sequence[ParsedEntry], held: Sequence[ParsedEntry]) -> bool:
+    def _supersede_older(self, group: Sequence[ParsedJournalEntry], held: Sequence[ParsedJournalEntry]) -> bool:
         """Mark the older of two groups of events as superseded, and return whether `group` is newer than `held`.
 
         `held` is the group that is already in a pending batch. It can be the newer one if `group` is being replayed.
@@ -431,22 +437,26 @@ class EventConsumer:
         new_offset, held_offset = max(_list_offsets(group)), max(_list_offsets(held), default=0)
         self._record_outcome(
             held if new_offset > held_offset else group,
-            DeliveryOutcome.SUPERSEDED,
+            EventDeliveryOutcome.SUPERSEDED,
             f"by {max(new_offset, held_offset)}",
         )
         return new_offset > held_offset
 
     def _record_outcome(
-        self, group: Iterable[ParsedEntry], outcome: DeliveryOutcome, detail: str = "", run: RunId | None = None
+        self,
+        group: Iterable[ParsedJournalEntry],
+        outcome: EventDeliveryOutcome,
+        detail: str = "",
+        run: RunId | None = None,
     ) -> None:
         is_deduplicated = "expire" in self._rule and outcome in (
-            DeliveryOutcome.HELD,
-            DeliveryOutcome.TAKEN,
-            DeliveryOutcome.SUPERSEDED,
+            EventDeliveryOutcome.HELD,
+            EventDeliveryOutcome.TAKEN,
+            EventDeliveryOutcome.SUPERSEDED,
         )
         for parsed in group:
             offset, key = parsed.entry.offset, parsed.key if is_deduplicated else None
-            row = DeliveryRow(
+            row = EventDeliveryRow(
                 self._row.name,
                 offset,
                 outcome,
@@ -456,16 +466,16 @@ class EventConsumer:
                 run,
             )
             self._deliveries[offset] = row
-            if key is not None and outcome is DeliveryOutcome.HELD:
+            if key is not None and outcome is EventDeliveryOutcome.HELD:
                 self._originals[key] = row
             elif key is None and parsed.key in self._originals and self._originals[parsed.key].offset == offset:
                 # A dead letter has had no effect, so the next copy of the event is not a duplicate.
                 del self._originals[parsed.key]
 
 
-def _list_offsets(group: Iterable[ParsedEntry]) -> list[int]:
+def _list_offsets(group: Iterable[ParsedJournalEntry]) -> list[int]:
     return [parsed.entry.offset for parsed in group]
 
 
-def _count_datasets(members: Iterable[ParsedEntry]) -> int:
+def _count_datasets(members: Iterable[ParsedJournalEntry]) -> int:
     return len({n for parsed in members for n in parsed.patterns})

@@ -22,27 +22,27 @@ from warrener.core.ids import RunId, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.timezones import get_timezone, parse_datetime
-from warrener.core.validation import Problem, find_non_json, format_problems
-from warrener.db.rows.events import ConsumerRow, DatasetReadRow, DeliveryOutcome, JournalEntryRow
+from warrener.core.validation_messages import ValidationProblem, find_non_json, format_problems
+from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventDeliveryOutcome, EventJournalEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import build_schedule_name
-from warrener.events.datasets import Announcement, announce
+from warrener.events.datasets import DatasetAnnouncement, announce
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, publish_event
 from warrener.events.topics import format_topic, get_display_name
-from warrener.external.base import DataAnnounced, ExternalAdapter, JobEnded
+from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, ExternalJobEnded
 from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
 from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.partitions import matches_partition, rank_version_state
+from warrener.scheduling.dataset_paths import matches_partition, rank_version_state
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import RunQuotaTracker, SubmissionPlanner
-from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
+from warrener.workflow.planning.run_admission import RunQuotaTracker, SubmissionPlanner
+from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflow.spec.secrets import validate_secret_params
 from warrener.workflow.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
-from warrener_services.scheduler.events.rendering import render_announcement, render_line, wrap_template_errors
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener_services.scheduler.events.data_templates import render_announcement, render_line, wrap_template_errors
 
 
-class ParsedEntry(NamedTuple):
+class ParsedJournalEntry(NamedTuple):
     """A journal entry as one consumer sees it.
 
     Attributes:
@@ -56,12 +56,12 @@ class ParsedEntry(NamedTuple):
         cost: The cost of evaluating the entry's expressions.
     """
 
-    entry: JournalEntryRow
+    entry: EventJournalEntryRow
     context: Mapping[str, Json]
     patterns: frozenset[int] = frozenset()
     key: str | None = None
     group: str = ""
-    outcome: DeliveryOutcome | None = None
+    outcome: EventDeliveryOutcome | None = None
     detail: str = ""
     cost: int = 0
 
@@ -71,9 +71,15 @@ class ParsedEntry(NamedTuple):
         return self.context["announcement"]["offset"] if "announcement" in self.context else None
 
 
-def parse_entry(rule: Mapping[str, Json], entry: JournalEntryRow, eval_budget: EvaluationBudget) -> ParsedEntry | None:
+def parse_entry(
+    rule: Mapping[str, Json], entry: EventJournalEntryRow, eval_budget: TemplateCostBudget
+) -> ParsedJournalEntry | None:
     """Parse an entry according to a consumer's rule. Return None if the entry is irrelevant to the trigger."""
-    body, budget, found = json.loads(entry.body), RenderBudget(eval_budget=eval_budget), ParsedEntry(entry, {})
+    body, budget, found = (
+        json.loads(entry.body),
+        TemplateOutputBudget(eval_budget=eval_budget),
+        ParsedJournalEntry(entry, {}),
+    )
     if "datasets" in rule:
         value = body["value"]
         path = "/".join([value["dataset"], *value["segments"]])
@@ -85,27 +91,27 @@ def parse_entry(rule: Mapping[str, Json], entry: JournalEntryRow, eval_budget: E
                 else "its version has not been checked yet"
             )
             is_announcement = patterns and entry.offset == value["offset"]
-            return found._replace(outcome=DeliveryOutcome.FILTERED, detail=message) if is_announcement else None
-        found = ParsedEntry(
+            return found._replace(outcome=EventDeliveryOutcome.FILTERED, detail=message) if is_announcement else None
+        found = ParsedJournalEntry(
             entry, {"announcement": value, "partition": value["partition"]}, patterns, value["partition"]
         )
     try:
         context = found.context or {"event": _parse_event(body, rule["max_bytes"]), "headers": body["headers"]}
         with wrap_template_errors("filter"):
             if "filter" in rule and not evaluate_condition(rule["filter"], context, budget):
-                return found._replace(outcome=DeliveryOutcome.FILTERED)
+                return found._replace(outcome=EventDeliveryOutcome.FILTERED)
         if system := rule.get("map", {}).get("external"):
             with wrap_plugin_errors(f"the filter of {system}"):
                 is_relevant = partial(get_adapter(system).filter, context["event"], context["headers"])
                 if not call_with_timeout(system, is_relevant, eval_budget.add_cost):
-                    return found._replace(outcome=DeliveryOutcome.FILTERED)
+                    return found._replace(outcome=EventDeliveryOutcome.FILTERED)
         groups = (
             _evaluate_key(rule[name], context, budget, f"{name}.key") for name in ("batch", "debounce") if name in rule
         )
         key = _evaluate_key(rule, context, budget, "key") or found.key
         return found._replace(context=context, key=key, group=next(groups, "") or "", cost=eval_budget.cost)
     except TaskFailedError as error:
-        return found._replace(outcome=DeliveryOutcome.DEAD, detail=str(error))
+        return found._replace(outcome=EventDeliveryOutcome.DEAD, detail=str(error))
 
 
 def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:
@@ -122,7 +128,7 @@ def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:
 
 
 def _evaluate_key(
-    fields: Mapping[str, Json], context: Mapping[str, Json], budget: RenderBudget, location: str
+    fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget, location: str
 ) -> str | None:
     if "key" not in fields:
         return None
@@ -144,29 +150,33 @@ class BlockReason(NamedTuple):
 
 
 @dataclass(slots=True)
-class RunFactoryState:
+class RunCreationContext:
     """What triggers and event sources need to create runs: shard count, randomness, quotas and scheduling policy."""
 
     shards: int
     rng: Random
     quota_tracker: RunQuotaTracker = field(default_factory=RunQuotaTracker)
-    active_policy: ActivePolicy = field(default_factory=ActivePolicy)
+    active_policy: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
 
 
-class ConsumerActions:
+class EventConsumerActions:
     """Performs the action of one trigger or event source, such as starting a run, for the events that it receives.
 
     The effects are collected, and committed together with the consumer's journal offset.
     """
 
     def __init__(
-        self, journal: EventJournal, consumer: ConsumerRow, rule: Mapping[str, Json], run_factory: RunFactoryState
+        self,
+        journal: EventJournal,
+        consumer: EventConsumerRow,
+        rule: Mapping[str, Json],
+        run_factory: RunCreationContext,
     ) -> None:
         self._journal, self._consumer, self._run_factory, self._action = journal, consumer, run_factory, rule["map"]
         self._is_batch, self._is_latest = "batch" in rule, rule.get("consume") == "latest"
         self.runs: list[RunRow] = []
         self._reads: list[DatasetReadRow] = []
-        self._announced: list[Announcement] = []
+        self._announced: list[DatasetAnnouncement] = []
 
     def get_block_reason(self) -> BlockReason | None:
         """Return why this consumer may not start another run yet, such as a full quota, or None if it may.
@@ -185,7 +195,7 @@ class ConsumerActions:
         rejection = run_factory.quota_tracker.try_admit(self._journal.tx, owner, 1, max_queued, self._journal.now)
         return BlockReason(rejection) if rejection else None
 
-    def apply(self, entries: Sequence[ParsedEntry]) -> RunId | None:
+    def apply(self, entries: Sequence[ParsedJournalEntry]) -> RunId | None:
         """Apply the consumer's action to the entries, and return the ID of the run that it starts, if any.
 
         Raises:
@@ -201,13 +211,15 @@ class ConsumerActions:
             "key": entries[-1].group or entries[-1].key,
         }
         with journal.open_budget() as eval_budget:
-            budget = RenderBudget(eval_budget=eval_budget)
+            budget = TemplateOutputBudget(eval_budget=eval_budget)
             if "run" in fields:
                 return self._start_run(entries, self._build_run_request(context, budget, entries[-1].entry.offset))
             if "announce" in fields:
                 actor = f"source {get_display_name(self._consumer.name)}"
                 self._announce(
-                    Announcement(by=actor, **render_announcement(fields["announce"], context, budget, "map.announce"))
+                    DatasetAnnouncement(
+                        by=actor, **render_announcement(fields["announce"], context, budget, "map.announce")
+                    )
                 )
             elif "external" in fields:
                 self._handle_notifications(fields["external"], context["events"])
@@ -233,7 +245,7 @@ class ConsumerActions:
         if self._announced:
             announce(journal, self._consumer.project, self._announced)
 
-    def _announce(self, announcement: Announcement) -> None:
+    def _announce(self, announcement: DatasetAnnouncement) -> None:
         """Queue a data set announcement, and count the cost of copying it to each subscription."""
         self._announced.append(announcement)
         self._journal.cost += _COPY_CHARACTER_COST * len(dump_json(announcement)) * self._subscription_count
@@ -250,17 +262,19 @@ class ConsumerActions:
             )
         journal.cost += _NOTIFICATION_COST * len(found)
         for notification in found:
-            if isinstance(notification, JobEnded):
+            if isinstance(notification, ExternalJobEnded):
                 journal.append(
                     jobs_topic, notification.id, dump_json({"output": notification.output, "error": notification.error})
                 )
                 journal.changed_keys.add((jobs_topic, notification.id))
             else:
                 actor = f"source {get_display_name(self._consumer.name)}"
-                self._announce(Announcement(notification.dataset, actor, notification.digest, notification.uri))
+                self._announce(DatasetAnnouncement(notification.dataset, actor, notification.digest, notification.uri))
 
-    def _build_run_request(self, context: Mapping[str, Json], budget: RenderBudget, offset: int) -> RunSubmission:
-        problems: list[Problem] = []
+    def _build_run_request(
+        self, context: Mapping[str, Json], budget: TemplateOutputBudget, offset: int
+    ) -> RunSubmission:
+        problems: list[ValidationProblem] = []
         params = render_value(self._action["params"], context, budget, ("params",), problems)
         if problems := problems or [*find_non_json(params, ("params",))]:
             raise InvalidWorkflowError(format_problems(problems))
@@ -276,7 +290,7 @@ class ConsumerActions:
         )
         return RunSubmission(key=key, params=params, logical_time=logical)
 
-    def _start_run(self, entries: Sequence[ParsedEntry], request: RunSubmission) -> RunId:
+    def _start_run(self, entries: Sequence[ParsedJournalEntry], request: RunSubmission) -> RunId:
         journal, run_factory = self._journal, self._run_factory
         if self._deployed is None:
             raise TaskFailedError(
@@ -332,10 +346,15 @@ class ConsumerActions:
         return None if row is None or text is None else (row.deployed.owner, WorkflowDefinition.load_stored(text))
 
 
-def _collect_notifications(adapter: type[ExternalAdapter], event: Json) -> list[JobEnded | DataAnnounced]:
+def _collect_notifications(
+    adapter: type[ExternalJobAdapter], event: Json
+) -> list[ExternalJobEnded | DatasetVersionAnnounced]:
     found = [*islice(adapter.parse_notifications(event), _MAX_NOTIFICATIONS + 1)]
     if len(found) > _MAX_NOTIFICATIONS or not all(
-        isinstance(notification, (JobEnded, DataAnnounced)) for notification in found
+        isinstance(notification, (ExternalJobEnded, DatasetVersionAnnounced)) for notification in found
     ):
-        raise ValueError(f"expected at most {_MAX_NOTIFICATIONS:,} notifications, each a JobEnded or a DataAnnounced")
+        raise ValueError(
+            f"expected at most {_MAX_NOTIFICATIONS:,} notifications, "
+            "each a ExternalJobEnded or a DatasetVersionAnnounced"
+        )
     return found

@@ -18,21 +18,17 @@ import structlog
 
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.core.errors import UnavailableError, describe_error
-from warrener.core.task_states import WaitType
+from warrener.core.task_states import DeferredWaitType
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.events import InboxItemRow, InboxItemType, WaitInterestRow, WaitRow, WakeReason
-from warrener.events.circuits import close_circuit, grant_probe, record_failure
-from warrener.events.conditions import (
-    CallbackCondition,
-    CallbackProgress,
-    Cancellation,
-    ExternalJob,
-    RunsCondition,
-    RunsProgress,
-    load_conditions,
-    with_progress,
+from warrener.db.rows.events import (
+    EventProcessorInboxRow,
+    EventProcessorInboxType,
+    TaskWaitRow,
+    TaskWaitTopicRow,
+    TaskWakeReason,
 )
-from warrener.events.datasets import Announcement, alert_stale_datasets, announce
+from warrener.events.circuits import close_circuit, grant_probe, record_failure
+from warrener.events.datasets import DatasetAnnouncement, alert_stale_datasets, announce
 from warrener.events.journal import (
     TIME_SLICE_S,
     EventJournal,
@@ -43,35 +39,50 @@ from warrener.events.journal import (
 )
 from warrener.events.result_cache import finish_leader, release_leader
 from warrener.events.topics import EVENT_WAIT_TYPES
+from warrener.events.wait_conditions import (
+    CallbackCondition,
+    CallbackWaitState,
+    ExternalJob,
+    ExternalJobCancellation,
+    RunWindowCondition,
+    RunWindowWaitState,
+    load_conditions,
+    with_progress,
+)
 from warrener.messages.sensors import SensorResult
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.events.conditions.base import ConditionResult, SensorCache, SensorRequest
 from warrener_services.scheduler.events.conditions.events import EXPECTED_TOPIC_PREFIX
 from warrener_services.scheduler.events.conditions.sensors import SENSOR_TOPIC
 from warrener_services.scheduler.events.consumer import EventConsumer
-from warrener_services.scheduler.events.consumer_actions import RunFactoryState
+from warrener_services.scheduler.events.consumer_actions import RunCreationContext
 from warrener_services.scheduler.events.wait_changes import WaitChangeSet
-from warrener_services.scheduler.events.waits import check_waits, end_wait
+from warrener_services.scheduler.events.wait_checks import check_waits, end_wait
 
-_TASK_ITEM_TYPES = (InboxItemType.STOP, InboxItemType.TASK_ENDED, InboxItemType.RESULT_COMPUTED, InboxItemType.RELEASED)
+_TASK_ITEM_TYPES = (
+    EventProcessorInboxType.STOP,
+    EventProcessorInboxType.TASK_ENDED,
+    EventProcessorInboxType.RESULT_COMPUTED,
+    EventProcessorInboxType.RELEASED,
+)
 
 
-class InboxHandler:
+class EventInboxHandler:
     """Handles a batch of the requests that scheduler ticks have left in the event processor's inbox table."""
 
-    def __init__(self, journal: EventJournal, items: Sequence[InboxItemRow]) -> None:
+    def __init__(self, journal: EventJournal, items: Sequence[EventProcessorInboxRow]) -> None:
         self._journal, self._items = journal, items
         tasks = {item.subject for item in items if item.type in _TASK_ITEM_TYPES}
         names = [f"{task}/{wait_type}" for task in tasks for wait_type in EVENT_WAIT_TYPES]
-        names += [item.subject for item in items if item.type == InboxItemType.WAIT]
+        names += [item.subject for item in items if item.type == EventProcessorInboxType.WAIT]
         self._waits = WaitChangeSet(journal, journal.rows.waits.get(names).values())
-        self._expected_partitions: dict[str, list[WaitInterestRow]] = {}
-        self._announcements: dict[str, list[Announcement]] = defaultdict(list)
+        self._expected_partitions: dict[str, list[TaskWaitTopicRow]] = {}
+        self._announcements: dict[str, list[DatasetAnnouncement]] = defaultdict(list)
 
     def handle_all(self) -> bool:
         """Handle and delete as many inbox items as the pass's budget allows. Return whether all were handled."""
         journal, rows = self._journal, self._journal.rows
-        handled: list[InboxItemRow] = []
+        handled: list[EventProcessorInboxRow] = []
         for item in self._items:
             self._handle_item(item)
             handled.append(item)
@@ -89,43 +100,45 @@ class InboxHandler:
         rows.inbox_items.delete(item.id for item in handled)
         return len(handled) == len(self._items)
 
-    def _handle_item(self, item: InboxItemRow) -> None:
+    def _handle_item(self, item: EventProcessorInboxRow) -> None:
         journal, subject = self._journal, item.subject
-        match InboxItemType(item.type):
-            case InboxItemType.WAIT:
+        match EventProcessorInboxType(item.type):
+            case EventProcessorInboxType.WAIT:
                 self._start_wait(item)
-            case InboxItemType.STOP:
-                self._cancel_external_job(self._waits.current.get(f"{subject}/{WaitType.CALLBACK}"))
-            case InboxItemType.TASK_ENDED | InboxItemType.RESULT_COMPUTED:
+            case EventProcessorInboxType.STOP:
+                self._cancel_external_job(self._waits.current.get(f"{subject}/{DeferredWaitType.CALLBACK}"))
+            case EventProcessorInboxType.TASK_ENDED | EventProcessorInboxType.RESULT_COMPUTED:
                 self._end_task_waits(
-                    subject, **(json.loads(item.body) if item.type == InboxItemType.RESULT_COMPUTED else {})
+                    subject, **(json.loads(item.body) if item.type == EventProcessorInboxType.RESULT_COMPUTED else {})
                 )
-            case InboxItemType.RELEASED if wait := self._waits.current.get(f"{subject}/{WaitType.CACHE}"):
+            case EventProcessorInboxType.RELEASED if wait := self._waits.current.get(
+                f"{subject}/{DeferredWaitType.CACHE}"
+            ):
                 self._waits.current[wait.name] = release_leader(journal, wait)
-            case InboxItemType.PROMISE:
+            case EventProcessorInboxType.PROMISE:
                 self._expected_partitions[subject] = [
-                    WaitInterestRow(EXPECTED_TOPIC_PREFIX + name, key, subject) for name, key in json.loads(item.body)
+                    TaskWaitTopicRow(EXPECTED_TOPIC_PREFIX + name, key, subject) for name, key in json.loads(item.body)
                 ]
-            case InboxItemType.PRODUCED:
-                self._announcements[subject] += [Announcement(**fields) for fields in json.loads(item.body)]
-            case InboxItemType.RUNS:
+            case EventProcessorInboxType.PRODUCED:
+                self._announcements[subject] += [DatasetAnnouncement(**fields) for fields in json.loads(item.body)]
+            case EventProcessorInboxType.RUNS:
                 journal.changed_keys.update(map(tuple, json.loads(item.body)))
-            case InboxItemType.EVENTS:
+            case EventProcessorInboxType.EVENTS:
                 # Subscribers must see the data before they see the end of the task that produced it.
                 self._flush_announcements()
                 append_subscription_events(journal, subject, item.body.split("\n"))
-            case InboxItemType.DOWN:
+            case EventProcessorInboxType.DOWN:
                 record_failure(journal, subject, item.body)
-            case InboxItemType.UP:
+            case EventProcessorInboxType.UP:
                 close_circuit(journal, subject)
-            case InboxItemType.PROBE:
+            case EventProcessorInboxType.PROBE:
                 grant_probe(journal, journal.rows.circuits.get_one(subject), int(item.body))
 
     def _flush_announcements(self) -> None:
         while self._announcements:
             announce(self._journal, *self._announcements.popitem())
 
-    def _start_wait(self, item: InboxItemRow) -> None:
+    def _start_wait(self, item: EventProcessorInboxRow) -> None:
         """Register a task's new wait for conditions, as requested by an inbox item.
 
         If a rerun repeats an identical wait for other runs, it keeps waiting for the same runs as before.
@@ -135,26 +148,26 @@ class InboxHandler:
             "at": datetime.fromisoformat(fields["at"]) if "at" in fields else item.at,
             "deadline_at": datetime.fromisoformat(fields["deadline_at"]),
         }
-        wait = WaitRow(item.subject, due_at=self._journal.now, **fields)
+        wait = TaskWaitRow(item.subject, due_at=self._journal.now, **fields)
         old = self._waits.current.get(item.subject)
         if old is not None and old.conditions == wait.conditions and old.has_progress:
             conditions = load_conditions(old)
             for condition in conditions:
-                if isinstance(condition, RunsCondition):
-                    condition.progress = RunsProgress(members=condition.progress.members)
+                if isinstance(condition, RunWindowCondition):
+                    condition.progress = RunWindowWaitState(members=condition.progress.members)
                 else:
                     condition.reset_progress()
             wait = with_progress(wait, conditions)
         self._waits.current[wait.name] = wait
 
-    def _cancel_external_job(self, wait: WaitRow | None) -> bool:
+    def _cancel_external_job(self, wait: TaskWaitRow | None) -> bool:
         """Request the cancellation of a wait's external job. Return whether there is such a job."""
         if wait is None or not wait.is_open:
             return False
         match load_conditions(wait):
             case [CallbackCondition(job=ExternalJob()) as condition]:
                 now = self._journal.now
-                condition.progress = CallbackProgress(cancellation=Cancellation("was cancelled", now))
+                condition.progress = CallbackWaitState(cancellation=ExternalJobCancellation("was cancelled", now))
                 self._waits.current[wait.name] = with_progress(wait, [condition])._replace(due_at=now)
                 return True
         return False
@@ -165,7 +178,7 @@ class InboxHandler:
             wait = self._waits.current.get(f"{task}/{wait_type}")
             if wait is not None and wait.is_open and not self._cancel_external_job(wait):
                 self._waits.close(wait._replace(message=f"stopped waiting for {wait.message or 'the first check'}"))
-            elif wait is not None and wait_type == WaitType.CACHE:
+            elif wait is not None and wait_type == DeferredWaitType.CACHE:
                 finish_leader(self._journal, wait, output, attempt)
 
 
@@ -195,7 +208,7 @@ class EventProcessor:
         cpu_clock: CpuClock = stopped_cpu_clock,
     ) -> None:  # fmt: skip
         self._cpu_clock = cpu_clock
-        self._store, self._now, self._run_factory = store, now, RunFactoryState(shards, rng)
+        self._store, self._now, self._run_factory = store, now, RunCreationContext(shards, rng)
         self.sensors = SensorCache()
         self.shards_to_wake: set[int] = set()
         """The shards whose leaders should be woken."""
@@ -277,7 +290,7 @@ class EventProcessor:
             case "inbox_items":
                 items, is_last_page = rows.list_inbox_items(limit)
                 self._is_behind = True
-                self._is_behind = not (InboxHandler(journal, items).handle_all() and is_last_page)
+                self._is_behind = not (EventInboxHandler(journal, items).handle_all() and is_last_page)
             case "waits":
                 self._check_due_waits(journal, limit)
             case "consumers":
@@ -366,7 +379,7 @@ def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None
     for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():
         rows.interests.delete_where(wait=wait.name)
         waits, name = WaitChangeSet(journal, ()), f"the wait {wait.name}"
-        end_wait(journal, waits, wait._replace(progress="[]"), ConditionResult(WakeReason.REJECTED, message))
+        end_wait(journal, waits, wait._replace(progress="[]"), ConditionResult(TaskWakeReason.REJECTED, message))
         waits.save()
     for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():
         rows.consumers.put(

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable
 from itertools import islice
 
 from warrener.core.ids import RunId, get_run_shard
-from warrener.db.rows.commands import NewRunCommand
-from warrener.db.rows.events import INHERITANCE_TOPIC, InheritedUrgencyRow, WaitInterestRow, WaitRow
+from warrener.db.rows.events import INHERITANCE_TOPIC, InheritedUrgencyRow, TaskWaitRow, TaskWaitTopicRow
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.events.journal import EventJournal
 from warrener.scheduling.alerts import Alert, AlertKind
 
@@ -20,11 +20,11 @@ _MAX_INHERITANCE_DEPTH = 50
 class WaitChangeSet:
     """A set of waits as stored in the database, and their modified versions in `current`."""
 
-    def __init__(self, journal: EventJournal, stored: Iterable[WaitRow]) -> None:
+    def __init__(self, journal: EventJournal, stored: Iterable[TaskWaitRow]) -> None:
         self._journal, self._stored = journal, {wait.name: wait for wait in stored}
         self.current = dict(self._stored)
 
-    def close(self, wait: WaitRow) -> None:
+    def close(self, wait: TaskWaitRow) -> None:
         """Mark a task's wait as ended, and resolve any alert about it. The wait's row is kept as long as its run."""
         self.current[wait.name] = wait._replace(is_open=False, due_at=None, interests="[]", is_stuck=False)
         if wait.is_stuck:
@@ -44,17 +44,17 @@ class WaitChangeSet:
             inheritors = inheritors and _propagate_priority(self._journal, inheritors)
 
 
-def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[WaitRow]:
+def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[TaskWaitRow]:
     """Return up to `limit` open waits of a run and of its first active descendant runs."""
-    runs, found = [RunId(run)], list[WaitRow]()
+    runs, found = [RunId(run)], list[TaskWaitRow]()
     for run_id in islice(runs, _MAX_DESCENDANT_RUNS):
         found += journal.rows.waits.find(limit - len(found), run=run_id, is_open=True)
         runs.extend(journal.tx.runs.list_active_children(run_id))
     return found
 
 
-def _collect_interests(waits: Iterable[WaitRow]) -> set[WaitInterestRow]:
-    return {WaitInterestRow(name, key, wait.name) for wait in waits for name, key in json.loads(wait.interests)}
+def _collect_interests(waits: Iterable[TaskWaitRow]) -> set[TaskWaitTopicRow]:
+    return {TaskWaitTopicRow(name, key, wait.name) for wait in waits for name, key in json.loads(wait.interests)}
 
 
 def _propagate_priority(journal: EventJournal, inheritors: Collection[str]) -> set[str]:

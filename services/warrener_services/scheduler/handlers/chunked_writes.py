@@ -20,24 +20,24 @@ from warrener.db.base import Transaction
 from warrener.db.changes import (
     AttemptChanges,
     ChangeSet,
-    CommandChanges,
-    EventChanges,
-    MapChanges,
+    EventProcessorQueueChanges,
+    MapTaskChanges,
+    RunCommandChanges,
     TaskChanges,
-    WorkerChanges,
+    WorkerFailureChanges,
 )
-from warrener.db.rows.commands import RunCommand
+from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, TaskChange
+from warrener.db.rows.tasks import ConditionalTaskUpdate, EndedAttemptRow
 from warrener.scheduling.alerts import Alert
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.handlers.commands import execute_command
+from warrener_services.scheduler.handlers.run_commands import execute_command
 from warrener_services.scheduler.handlers.submissions import write_new_run_chunk
 from warrener_services.scheduler.lifecycle.expansion import CHUNK_BYTES
 from warrener_services.scheduler.lifecycle.pausing import end_pause
 from warrener_services.scheduler.lifecycle.rerun import reopen_run
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
-from warrener_services.scheduler.state.runs import ReopenChunk, Runs
+from warrener_services.scheduler.state.runs import RunReopenChunk, UnfinishedRuns
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -46,7 +46,7 @@ CHUNK_TASKS = 2_000
 
 
 @dataclass(frozen=True, slots=True)
-class ReopenPlanningJob:
+class RunReopenPlanningJob:
     """A background job that computes the changes for a retry or rerun of a large finished run.
 
     `epoch` is the epoch of the run's shard.
@@ -58,10 +58,10 @@ class ReopenPlanningJob:
     config: SchedulerConfig
     now: datetime
 
-    def plan(self, tx: Transaction) -> Iterator[ReopenChunk]:
+    def plan(self, tx: Transaction) -> Iterator[RunReopenChunk]:
         """Execute the command in a scratch tick that is never committed, and return its changes as chunks."""
         tick = Tick(
-            SchedulerState(epochs={self.shard: self.epoch}, runs=Runs(paused={self.command.run})),
+            SchedulerState(epochs={self.shard: self.epoch}, runs=UnfinishedRuns(paused={self.command.run})),
             self.config,
             tx,
             self.now,
@@ -77,13 +77,13 @@ class ReopenPlanningJob:
         return _split_into_chunks(tick.finalize(), run if is_open else None)
 
 
-def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[ReopenChunk]:
+def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[RunReopenChunk]:
     """Split the database changes that reopen a large run into chunks, each small enough for one tick to write.
 
     Finished tasks and maps go in the last chunk. The plan is derived from them, so a scheduler that has to plan again
     after some chunks were written gets the same result.
     """
-    attempts: dict[int, list[AttemptRow]] = defaultdict(list)
+    attempts: dict[int, list[EndedAttemptRow]] = defaultdict(list)
     for attempt in changes.attempts.ended:
         attempts[attempt.n].append(attempt)
     alerts: dict[str, list[tuple[Alert, datetime]]] = defaultdict(list)
@@ -98,7 +98,7 @@ def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[Reope
     ]
     rest = [change for change in changes.tasks.updated if change.row.state in FINAL_TASK_STATES or change.row.n in maps]
     for batch in _batch_task_changes(unfinished):
-        yield ReopenChunk(
+        yield RunReopenChunk(
             ChangeSet(
                 tasks=TaskChanges(updated=batch),
                 attempts=AttemptChanges(ended=[entry for change in batch for entry in attempts[change.row.n]]),
@@ -108,21 +108,21 @@ def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[Reope
     last = ChangeSet(
         tasks=TaskChanges(updated=rest),
         attempts=AttemptChanges(ended=[entry for change in rest for entry in attempts[change.row.n]]),
-        maps=MapChanges(
+        maps=MapTaskChanges(
             updated=changes.maps.updated,
             new=changes.maps.new,
             new_items=changes.maps.new_items,
             removed_items=changes.maps.removed_items,
         ),
         alerts=[entry for batch in alerts.values() for entry in batch],
-        commands=CommandChanges(new=changes.commands.new, audit_entries=changes.commands.audit_entries),
-        workers=WorkerChanges(cleared_crash_counts=changes.workers.cleared_crash_counts),
-        events=EventChanges(inbox_items=changes.events.inbox_items),
+        commands=RunCommandChanges(new=changes.commands.new, audit_entries=changes.commands.audit_entries),
+        workers=WorkerFailureChanges(cleared_crash_counts=changes.workers.cleared_crash_counts),
+        events=EventProcessorQueueChanges(inbox_items=changes.events.inbox_items),
     )
-    yield ReopenChunk(last, run, is_last=True)
+    yield RunReopenChunk(last, run, is_last=True)
 
 
-def _batch_task_changes(changes: Sequence[TaskChange]) -> Iterator[Sequence[TaskChange]]:
+def _batch_task_changes(changes: Sequence[ConditionalTaskUpdate]) -> Iterator[Sequence[ConditionalTaskUpdate]]:
     start = size = 0
     for end, change in enumerate(changes):
         if end - start == CHUNK_TASKS or size >= CHUNK_BYTES:
@@ -133,7 +133,7 @@ def _batch_task_changes(changes: Sequence[TaskChange]) -> Iterator[Sequence[Task
         yield changes[start:]
 
 
-def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
+def write_reopened_chunk(tick: Tick, run: RunRow, chunk: RunReopenChunk) -> bool:
     """Write one chunk of a run that is being reopened, and return whether it was the last."""
     tick.merge_changes(chunk.changes)
     if chunk.is_last:
@@ -173,7 +173,7 @@ def write_next_chunk(tick: Tick) -> None:
     chunk, run = expansion.chunks.popleft(), tick.runs.get_for_update(run_id)
     if run is None:
         is_last = True
-    elif isinstance(chunk, ReopenChunk):
+    elif isinstance(chunk, RunReopenChunk):
         is_last = write_reopened_chunk(tick, run, chunk)
     else:
         is_last = write_new_run_chunk(tick, run, chunk)

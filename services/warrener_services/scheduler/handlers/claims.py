@@ -6,15 +6,15 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import get_run_shard
-from warrener.core.sites import SiteLocation
-from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, Transition
+from warrener.core.site_location import SiteLocation
+from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.messages.reports import Claim, ClaimBatch
-from warrener_services.scheduler.dispatch.candidates import explain_worker_mismatch
+from warrener.messages.reports import AttemptClaim, ClaimBatch
+from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
 from warrener_services.scheduler.handlers.worker_failures import record_silence
-from warrener_services.scheduler.lifecycle.sites import (
+from warrener_services.scheduler.lifecycle.site_pinning import (
     get_cross_site_origin,
     get_required_location,
     pin_run_to_site,
@@ -113,14 +113,14 @@ def process_pending_claims(tick: Tick) -> None:
         tick.outbox.send_hint("heartbeat-request", HeartbeatRequest(describe=names))
 
 
-def _build_refusal(message: ClaimBatch, claim: Claim, reason: str, *, requeue: bool = False) -> ClaimRejection:
+def _build_refusal(message: ClaimBatch, claim: AttemptClaim, reason: str, *, requeue: bool = False) -> ClaimRejection:
     return ClaimRejection(
         run=claim.run, n=claim.n, attempt=claim.attempt, reason=reason, seq=message.seq, requeue=requeue
     )
 
 
 # one return per reason
-def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: Claim) -> str | None:  # noqa: PLR0911
+def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: AttemptClaim) -> str | None:  # noqa: PLR0911
     """Return why a claim must be refused, or None if the worker may take the attempt or already holds it."""
     row = tick.state.attempts.get(claim.task, claim.attempt)
     if row is None:
@@ -136,7 +136,7 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
         return None if is_holder else "another worker holds it"
     if row.state is TaskState.CANCELLING:
         if row.instance_id is None:
-            tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+            tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return "cancelled"
     if row.worker not in (None, message.worker):
         return "it was dispatched to another worker"
@@ -194,7 +194,7 @@ def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) 
         tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(
         row,
-        Transition.GRANT,
+        TaskTransition.GRANT,
         worker=message.worker,
         instance_id=message.instance_id,
         started_at=tick.now,

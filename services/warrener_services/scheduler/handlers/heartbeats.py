@@ -9,17 +9,21 @@ from warrener.broker.topology import get_dispatch_queue
 from warrener.core.errors import FailureCause
 from warrener.core.ids import NO_ATTEMPT, get_run_shard
 from warrener.core.task_queues import TaskQueue, get_queue_app
-from warrener.core.task_states import LEASED_STATES, TaskState, Transition
-from warrener.messages.base import AttemptModel
+from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
+from warrener.messages.base import AttemptMessagePart
 from warrener.messages.control import MembershipUpdate
-from warrener.messages.dispatches import DuplicateWorkerNotice, StopCommand
-from warrener.messages.heartbeats import EndedInstance, Heartbeat, HeartbeatRequest, HeldAttempt
+from warrener.messages.dispatches import DuplicateWorkerNotice, StopAttemptCommand
+from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt, HeartbeatRequest
 from warrener.messages.signing import is_same_token
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.dispatch.circuits import record_reachability
 from warrener_services.scheduler.handlers.claims import handle_claims
 from warrener_services.scheduler.handlers.reports import record_progress
-from warrener_services.scheduler.handlers.tokens import verify_holder_token, verify_instance_token, was_granted
+from warrener_services.scheduler.handlers.token_verification import (
+    verify_holder_token,
+    verify_instance_token,
+    was_granted,
+)
 from warrener_services.scheduler.handlers.worker_failures import (
     record_direct_crash,
     record_worker_crash,
@@ -33,7 +37,7 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     """Register the worker, extend the leases for which it has valid tokens, and tell it which attempts to stop."""
     tick.state.peers.record_delivery(tick.now)
     _register_heartbeat(tick, heartbeat)
-    extended: list[AttemptModel] = []
+    extended: list[AttemptMessagePart] = []
     for held in heartbeat.attempts:
         if not tick.owns(get_run_shard(held.run)):
             continue
@@ -43,14 +47,14 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
             continue
         lease = tick.config.get_lease_expiry(row, tick.now)
         if row.state is TaskState.UNREACHABLE:
-            tick.transition(row, Transition.REGAIN_CONTACT, due_at=row.due_at or lease, message=None)
+            tick.transition(row, TaskTransition.REGAIN_CONTACT, due_at=row.due_at or lease, message=None)
         if row.state is TaskState.CANCELLING:
             tick.outbox.stop(row, "cancelled")
         tick.state.attempts.leases[row.ref] = lease
         if held.progress is not None:
             record_progress(tick, row, held.progress)
             record_reachability(tick, row, held.progress)
-        extended.append(AttemptModel(run=held.run, n=held.n, attempt=held.attempt))
+        extended.append(AttemptMessagePart(run=held.run, n=held.n, attempt=held.attempt))
     if extended:
         tick.outbox.extend(heartbeat.worker, heartbeat.instance_id, heartbeat.seq, extended)
     if tick.state.fleet.duplicates and (duplicate := tick.state.fleet.duplicates.get(heartbeat.worker)) is not None:
@@ -91,13 +95,13 @@ def _handle_duplicate_name(
         tick.outbox.send_hint("heartbeat-request", taken, signed=True)
 
 
-def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -> None:
+def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeartbeatAttempt) -> None:
     """Tell a worker to stop an attempt that is no longer assigned to it, if its token proves that it once was."""
     keys = tick.config.keys
     if was_granted(
         (keys.claims, *keys.previous_claim_keys), held, heartbeat.worker, held.instance_id or heartbeat.instance_id
     ):
-        stop = StopCommand(run=held.run, n=held.n, attempt=held.attempt, reason="revoked")
+        stop = StopAttemptCommand(run=held.run, n=held.n, attempt=held.attempt, reason="revoked")
         tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).stops.append(stop)
     else:
         tick.state.count_ignored("heartbeat with invalid claim token")
@@ -162,14 +166,14 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
         if row.worker != heartbeat.worker or row.instance_id not in ended or row.ref in listed:
             continue
         if row.state is TaskState.CANCELLING:
-            tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+            tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         elif row.state not in LEASED_STATES or row.policy.on_lost != "retry":
             continue
         elif is_harmless or ended[row.instance_id].graceful or not record_worker_crash(tick, row):
             requeue(tick, row)
 
 
-def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence[EndedInstance]) -> None:
+def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence[EndedWorkerInstance]) -> None:
     """Record the crashes of worker processes that were running direct function calls, which start without a claim.
 
     The token from the call's dispatch message proves that the worker had received the call.
@@ -195,4 +199,4 @@ def handle_members(tick: Tick, message: MembershipUpdate) -> None:
     if tick.state.fleet.record_members(message, tick.now) and (lost := tick.state.fleet.list_lost()):
         for row in list(tick.state.attempts.in_flight.values()):
             if row.state is TaskState.RUNNING and row.worker in lost:
-                tick.transition(row, Transition.LOSE_CONTACT)
+                tick.transition(row, TaskTransition.LOSE_CONTACT)

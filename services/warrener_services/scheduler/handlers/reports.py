@@ -8,18 +8,18 @@ from datetime import datetime, timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import WorkerName, get_run_shard
 from warrener.core.json_utils import Json
-from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState, Transition
-from warrener.db.rows.diagnostics import LogChunkRow, StaleReportRow
-from warrener.db.rows.tasks import TaskRow, UsageRow
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState, TaskTransition
+from warrener.db.rows.logs_and_messages import LogChunkRow, StaleReportRow
+from warrener.db.rows.tasks import AttemptUsageRow, TaskRow
 from warrener.messages.dispatches import ReportReceipt
 from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, ReportBatch
-from warrener.messages.usage import ProgressReport, ProgressSnapshot
+from warrener.messages.usage_and_progress import ProgressReport, ProgressSnapshot
 from warrener.scheduling.retries import compute_retry_delay
 from warrener_services.scheduler.dispatch.circuits import handle_target_down, record_target_response
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
-from warrener_services.scheduler.handlers.tokens import has_known_token, verify_attempt_token, was_granted
+from warrener_services.scheduler.handlers.token_verification import has_known_token, verify_attempt_token, was_granted
 from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, record_silence
 from warrener_services.scheduler.lifecycle.attempt_specs import check_growth_limit
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
@@ -159,14 +159,14 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
         return
     if row.policy.generates_tasks and row.state is TaskState.CANCELLING:
         # Its generated tasks are not added, so it must not count as succeeded. A retry would then omit them.
-        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
     if row.policy.generates_tasks and (problem := insert_generated_tasks(tick, row, output)):
         fail_attempt(tick, row, FailureCause.ERROR, problem)
         return
     code = 0 if row.kind == TaskKind.JOB else report.exit_code
     succeed_task(
-        tick, row, Transition.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
+        tick, row, TaskTransition.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
         message=report.message or None, worker=worker,
     )  # fmt: skip
 
@@ -212,7 +212,7 @@ def fail_attempt(
     if row.state is TaskState.CANCELLING:
         tick.transition(
             row,
-            Transition.CONFIRM_CANCEL,
+            TaskTransition.CONFIRM_CANCEL,
             cause=FailureCause.CANCELLED,
             message=row.message or message,
             exit_code=exit_code,
@@ -226,7 +226,13 @@ def fail_attempt(
         delay, message = None, f"{first}; {growth_problem}{line_end}{rest}"
     if delay is None or no_retry:
         tick.transition(
-            row, Transition.FAIL, cause=cause, message=message, exit_code=exit_code, tries=row.tries + 1, worker=worker
+            row,
+            TaskTransition.FAIL,
+            cause=cause,
+            message=message,
+            exit_code=exit_code,
+            tries=row.tries + 1,
+            worker=worker,
         )
     else:
         tick.retry(row, delay, cause, message, exit_code, worker=worker)
@@ -331,7 +337,9 @@ def record_progress(tick: Tick, row: TaskRow, report: ProgressReport) -> None:
     if known is not None and (known.fraction, known.message) == (report.fraction, report.message):
         return
     tick.state.attempts.progress[row.ref] = current = _to_known_progress(tick, report)
-    tick.attempts.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
+    tick.attempts.usage[row.attempt_ref] = AttemptUsageRow(
+        row.run, row.n, row.attempt, progress=_serialize_progress(current)
+    )
     tick.outbox.add_event_field(row, "progress", _serialize_progress(current))
     tick.outbox.add_task_event(row)
 
@@ -345,7 +353,7 @@ def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     )
     used = None if report.usage is None else report.usage.model_dump_json(exclude_defaults=True)
     progress = None if last_known is None else _serialize_progress(last_known.model_copy(update={"ends_at": None}))
-    tick.attempts.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, used, progress)
+    tick.attempts.usage[row.attempt_ref] = AttemptUsageRow(row.run, row.n, row.attempt, used, progress)
     if used is not None:
         tick.outbox.add_event_field(row, "usage", used)
 

@@ -17,19 +17,19 @@ from typing import NamedTuple
 import structlog
 from pydantic_core import to_json
 
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.core.cpu_limit import CpuLimit
 from warrener.core.errors import InvalidMessageError, InvalidWorkflowError
-from warrener.core.ids import RunKey
+from warrener.core.ids import RunIdempotencyKey
 from warrener.core.run_states import RunState, RunTransition
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow, build_annotations
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, RunSubmission, SubmissionResult, SubmitMessage
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan
-from warrener.workflow.planning.submission import SubmissionPlanner, get_run_context
+from warrener.workflow.planning.run_admission import SubmissionPlanner, get_run_context
 from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.lifecycle.admission import (
     cancel_waiting_run,
     check_admission,
@@ -41,7 +41,7 @@ from warrener_services.scheduler.lifecycle.expansion import (
     expand_run,
     is_large_plan,
 )
-from warrener_services.scheduler.state.runs import PlanChunk, RejectedPlan
+from warrener_services.scheduler.state.runs import RejectedRunPlan, RunPlanChunk
 from warrener_services.scheduler.tick.alerts import build_run_rejected_alert
 from warrener_services.scheduler.tick.cpu_budget import TIER_SHARE_S
 from warrener_services.scheduler.tick.tick import Tick
@@ -60,7 +60,7 @@ _COST_PER_CHARACTER = 1_000
 """The planning cost of parsing one character of a definition. One unit of cost is the time to scan one character."""
 
 
-def check_reply_to(delivery: Delivery) -> None:
+def check_reply_to(delivery: BrokerDelivery) -> None:
     """Raise `InvalidMessageError` if a submission's `reply_to` does not name a reply queue."""
     if delivery.reply_to and not _REPLY_QUEUE_PATTERN.fullmatch(delivery.reply_to):
         raise InvalidMessageError("reply_to must name a queue `replies.…`, or be amq.rabbitmq.reply-to")
@@ -93,14 +93,14 @@ def handle_submit(
         The results so far. If there are fewer results than runs, the CPU budget has postponed the remaining runs.
     """
     name = message.workflow.get("workflow")
-    sender = _Sender(message.owner, name[:_MAX_NAME_LENGTH] if isinstance(name, str) else "", message.project)
+    sender = _SubmissionSender(message.owner, name[:_MAX_NAME_LENGTH] if isinstance(name, str) else "", message.project)
     if not tick.cpu.allows(sender):
         return [*earlier]
     with tick.cpu.step(sender):
         return [*earlier, *_accept_runs(tick, message, message.runs[len(earlier) :])]
 
 
-class _Sender(NamedTuple):
+class _SubmissionSender(NamedTuple):
     owner: str
     workflow: str
     project: str
@@ -157,7 +157,7 @@ def _accept_run(
     tick: Tick, message: SubmitMessage, planner: SubmissionPlanner, request: RunSubmission, problems: Sequence[str]
 ) -> SubmissionResult:
     project = request.project or message.project
-    known, config = tick.runs.find_by_key(RunKey(message.owner, request.key, project)), tick.config
+    known, config = tick.runs.find_by_key(RunIdempotencyKey(message.owner, request.key, project)), tick.config
     if known is not None:
         return SubmissionResult(key=request.key, run=known.id, new=False, state=known.state)
     if problems:
@@ -201,7 +201,7 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
     if text is None or run.tasks or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
         tick.runs.expand_in_chunks(run)
         return
-    work = EvaluationBudget()
+    work = TemplateCostBudget()
     try:
         with CpuLimit(tick.config.cpu_clock, MAX_INLINE_PARSE_S) as limit:
             plan = tick.prepare_plan(
@@ -238,11 +238,11 @@ def _fail_unplannable_run(tick: Tick, run: RunRow, reason: str) -> None:
     tick.runs.transition(run, RunTransition.FAIL)
 
 
-def write_new_run_chunk(tick: Tick, run: RunRow, chunk: PlanChunk | RejectedPlan) -> bool:
+def write_new_run_chunk(tick: Tick, run: RunRow, chunk: RunPlanChunk | RejectedRunPlan) -> bool:
     """Write one chunk of a new large run, and return whether the expansion is finished."""
     if run.state != RunState.ACCEPTED:
         return True  # The run was cancelled before any chunk was written.
-    if isinstance(chunk, RejectedPlan):
+    if isinstance(chunk, RejectedRunPlan):
         _fail_unplannable_run(tick, run, chunk.reason)
         return True
     if not run.tasks:

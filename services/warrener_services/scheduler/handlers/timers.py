@@ -10,21 +10,21 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import dump_json
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_states import TaskFlag, TaskState, Transition
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow, has_active_child_run
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.spec.params import parse_params, resolve_params
-from warrener_services.scheduler.dispatch.candidates import build_placement_nodes
+from warrener_services.scheduler.dispatch.placement_inputs import build_placement_nodes
 from warrener_services.scheduler.handlers.claims import can_be_claimed
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
 from warrener_services.scheduler.lifecycle.attempt_specs import check_next_spec
 from warrener_services.scheduler.lifecycle.child_runs import on_parent_due
 from warrener_services.scheduler.lifecycle.requeue import requeue
-from warrener_services.scheduler.lifecycle.sites import check_site_conflict
+from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import (
     cap_to_start_deadline,
     expire_if_late,
@@ -73,21 +73,21 @@ def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
     approve = row.policy.approve
     if approve is not None and approve.default == "approve" and row.kind == TaskKind.APPROVE:
         specs = parse_params(get_approval_fields(row.spec), [])
-        tick.transition(row, Transition.RESOLVE, message=None, output=dump_json(resolve_params(specs, {})))
+        tick.transition(row, TaskTransition.RESOLVE, message=None, output=dump_json(resolve_params(specs, {})))
     elif approve is not None and approve.default == "approve":
         approve_task(tick, row)
     else:
-        tick.transition(row, Transition.FAIL, cause=FailureCause.TIMEOUT, message="nobody approved it in time")
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TIMEOUT, message="nobody approved it in time")
 
 
 def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
     if row.templated and not tick.cpu.allows(row):
         return  # The task stays due, so a later tick handles it.
     if row.templated and (fault := check_next_spec(tick, row)) is not None:
-        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=fault)
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=fault)
         return
     if (fault := check_site_conflict(tick, row)) is not None:
-        tick.transition(row, Transition.FAIL, cause=FailureCause.REJECTED, message=fault)
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.REJECTED, message=fault)
         return
     _enforce_start_timeout(tick, row)
 
@@ -202,11 +202,11 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
             requeue(tick, row)
             tick.attempts.runs_with_losses.add(row.run)
     elif policy.on_lost == "fail":
-        tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=_format_lost_message(row))
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.LOST, message=_format_lost_message(row))
     elif row.state is TaskState.RUNNING:
         tick.transition(
             row,
-            Transition.LOSE_CONTACT,
+            TaskTransition.LOSE_CONTACT,
             due_at=None,
             message=f"{_format_lost_message(row)}; {_HELD_MESSAGES[policy.on_lost]}",
         )

@@ -35,8 +35,8 @@ from itertools import islice
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, TaskRef, WorkerName
-from warrener.core.kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, TaskState, Transition
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerCrashRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
@@ -96,7 +96,7 @@ def fail_as_poison(tick: Tick, row: TaskRow, evidence: str = "") -> None:
     )
     tick.transition(
         row,
-        Transition.FAIL,
+        TaskTransition.FAIL,
         cause=FailureCause.POISON,
         message=f"{message}; when run in isolation, {evidence}" if evidence else message,
     )
@@ -215,7 +215,7 @@ def _mark_unreachable(tick: Tick, silent: set[str]) -> None:
     )
     batch = list(islice(held, _MAX_UNREACHABLE_PER_POLL))
     for row in batch:
-        tick.transition(row, Transition.LOSE_CONTACT)
+        tick.transition(row, TaskTransition.LOSE_CONTACT)
     if len(batch) == _MAX_UNREACHABLE_PER_POLL:
         tick.state.schedule_poll(tick.now)
 

@@ -37,21 +37,21 @@ from operator import attrgetter
 
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
-from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, RunCommand
+from warrener.db.rows.run_commands import REOPENING_ACTIONS, RunAuditEntry, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow
 from warrener.db.rows.tasks import has_active_child_run
-from warrener.events.conditions import (
+from warrener.events.wait_conditions import (
     DatasetCondition,
-    RunsCondition,
-    WindowMembers,
+    RunWindowCondition,
+    RunWindowMembers,
     load_conditions,
 )
-from warrener.scheduling.graph import find_downstream
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.limits import check_limit_uses
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import format_concurrency_full, get_concurrency_rejection
+from warrener.workflow.planning.run_admission import format_concurrency_full, get_concurrency_rejection
 from warrener.workflow.spec.schedule import try_load_schedule
 from warrener.workflow.spec.triggers import find_data_references
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
@@ -149,7 +149,7 @@ def cancel_waiting_run(tick: Tick, run: RunRow, reason: str) -> None:
         tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
     else:
         withdraw_restart(tick, run)
-    tick.changes.commands.audit_entries.append(AuditEntry(run.id, "cancel", tick.now, reason=reason))
+    tick.changes.commands.audit_entries.append(RunAuditEntry(run.id, "cancel", tick.now, reason=reason))
 
 
 def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
@@ -227,7 +227,7 @@ def _check_origin(tick: Tick, run: RunRow) -> None:
         _check_key(tick, run)
         return
     if tick.owns(row.shard):
-        OriginSlots(tick, [name]).admit_waiting(row)
+        RunSlotsByOrigin(tick, [name]).admit_waiting(row)
     tick.runs.schedules_to_refresh.add(name)
 
 
@@ -274,7 +274,7 @@ def _choose_admitted(
             break
         chosen.append(run)
     if others := [run for run in queue[len(chosen) :] if _may_be_awaited(run)]:
-        awaiters = _IdleHolders(tick, holders)
+        awaiters = _IdleActiveRuns(tick, holders)
         for run in others if awaiters.idle else ():
             if (idle := awaiters.count(run)) and _has_free_slot(len(holders) + len(chosen) - idle, get_maximum(run)):
                 chosen.append(run)
@@ -285,7 +285,7 @@ def _has_free_slot(active: int, max_active: int | None) -> bool:
     return max_active is None or active < max_active
 
 
-class OriginSlots:
+class RunSlotsByOrigin:
     """Counts the active runs of each schedule, backfill and trigger (a run's *origin*), and admits waiting runs.
 
     It covers some deployed workflows during one tick. Only the scheduler that leads their shards may use it.
@@ -445,7 +445,7 @@ def _may_be_awaited(run: RunRow) -> bool:
 
 
 @dataclass(slots=True)
-class _AwaitedSet:
+class _AwaitedRunsAndDatasets:
     """The runs and data sets that the open waits of one run refer to."""
 
     waiter: RunRow
@@ -455,7 +455,7 @@ class _AwaitedSet:
     datasets: set[str] = field(default_factory=set)
 
 
-class _IdleHolders:
+class _IdleActiveRuns:
     """Finds the active runs that count against a run limit but are only waiting for other runs or for data sets.
 
     Only the oldest active runs are examined.
@@ -479,7 +479,7 @@ class _IdleHolders:
         )
         return len(found) - 1
 
-    def _awaits(self, awaited: _AwaitedSet, run: RunRow) -> bool:
+    def _awaits(self, awaited: _AwaitedRunsAndDatasets, run: RunRow) -> bool:
         if run.id in awaited.runs or (run.workflow, get_time_key(run.logical_time)) in awaited.times:
             return True
         # A run never waits for data from a later run of its own workflow.
@@ -499,16 +499,16 @@ class _IdleHolders:
             self._produced[run.digest] = {other.dataset for other in produced}
         return self._produced[run.digest]
 
-    def _read_awaited(self, run: RunRow) -> _AwaitedSet | None:
+    def _read_awaited(self, run: RunRow) -> _AwaitedRunsAndDatasets | None:
         """Return what a run and its child runs are waiting for, or None if any of their tasks has other work."""
-        tick, awaited, family = self._tick, _AwaitedSet(run), [run.id]
+        tick, awaited, family = self._tick, _AwaitedRunsAndDatasets(run), [run.id]
         for run_id in islice(family, _MAX_INNER_RUNS):
             for wait in tick.tx.events.waits.find(_MAX_WAITS, run=run_id, is_open=True):
                 for condition in load_conditions(wait) if wait.has_progress else ():
                     if isinstance(condition, DatasetCondition):
                         awaited.datasets.update(path.partition("/")[0] for path in condition.paths)
-                    elif isinstance(condition, RunsCondition) and condition.progress.met is None:
-                        members = condition.progress.members or WindowMembers()
+                    elif isinstance(condition, RunWindowCondition) and condition.progress.met is None:
+                        members = condition.progress.members or RunWindowMembers()
                         awaited.runs.update(members.runs)
                         awaited.times.update((condition.workflow, time) for time in members.times)
             family.extend(tick.tx.runs.list_active_children(run_id))

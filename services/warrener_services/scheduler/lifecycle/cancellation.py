@@ -5,13 +5,13 @@ from __future__ import annotations
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.child_runs import stop_child
 from warrener_services.scheduler.lifecycle.deferral import stop_external_job
-from warrener_services.scheduler.state.validation import find_row_fault
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_CONFIRM_TIMEOUT = timedelta(seconds=5)
@@ -53,7 +53,7 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     ):
         return
     if old_state in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
-        tick.transition(row, Transition.CANCEL, cause=FailureCause.CANCELLED, message=reason)
+        tick.transition(row, TaskTransition.CANCEL, cause=FailureCause.CANCELLED, message=reason)
         return
     direct = old_state is TaskState.DISPATCHED and get_queue_app(row.task_queue) is not None
     # A held task (`on_lost: hold`) no longer has a lease, so its worker gets a short time to confirm.
@@ -61,11 +61,11 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     if row.instance_id is None:
         tick.state.attempts.leases.pop(row.ref, None)
     is_damaged = row.ref not in tick.state.attempts.in_flight
-    tick.transition(row, Transition.CANCEL, due_at=due_at, message=reason)
+    tick.transition(row, TaskTransition.CANCEL, due_at=due_at, message=reason)
     if is_damaged:
         # Keep the corrupt row out of memory, where rows are used without validation. Its timer finishes the task.
         tick.state.untrack(row)
     if row.instance_id is not None:
         tick.outbox.stop(row, "cancelled")
     elif not direct:  # The task cannot start any more, because its claim will be refused.
-        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)

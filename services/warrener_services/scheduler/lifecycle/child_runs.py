@@ -8,10 +8,10 @@ from datetime import timedelta
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef, new_run_id
 from warrener.core.json_utils import dump_json, parse_json_object
-from warrener.core.kinds import MAX_OUTPUT_BYTES
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TaskState, Transition
-from warrener.db.rows.commands import CANCEL_ALL_DETAIL, CommandAction, NewRunCommand, RunCommand
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.core.task_states import TaskState, TaskTransition
+from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, CommandAction, NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import RunSubmission
@@ -19,7 +19,7 @@ from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import compute_retry_delay
 from warrener.workflow.planning.definition import MAX_TOTAL_TASKS, WorkflowDefinition
 from warrener.workflow.planning.revision import is_extension_of
-from warrener.workflow.planning.submission import SubmissionPlanner, build_run_row, get_run_context
+from warrener.workflow.planning.run_admission import SubmissionPlanner, build_run_row, get_run_context
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan
@@ -75,7 +75,7 @@ def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
     tick.transition(
         row,
-        Transition.DEFER,
+        TaskTransition.DEFER,
         child_run=child.id,
         cause=None,
         message=_format_child_message(child),
@@ -238,7 +238,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     # Like any other task, it succeeds if its work was done before the cancellation took effect.
     is_done = child.state == RunState.SUCCEEDED and not row.policy.repeats
     if row.cause == FailureCause.CANCELLED and not is_done:
-        tick.transition(row, Transition.CANCEL, message=f"its child run {child.id} was cancelled with it")
+        tick.transition(row, TaskTransition.CANCEL, message=f"its child run {child.id} was cancelled with it")
         return
     if tick.fail_if_corrupt(row):
         return
@@ -251,7 +251,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     message = f"its child run {child.id} {outcome}"
     delay = compute_retry_delay(row.policy.retry, row.tries + 1, cause, tick.config.rng)
     if delay is None:
-        tick.transition(row, Transition.FAIL, cause=cause, message=message, tries=row.tries + 1)
+        tick.transition(row, TaskTransition.FAIL, cause=cause, message=message, tries=row.tries + 1)
     else:
         tick.retry(row, delay, cause, message, None, worker=None)
 
@@ -269,7 +269,7 @@ def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
     with tick.cpu.step(row):
         output = _collect_child_outputs(tick, child)
         if not repeat_if_needed(tick, row, output):
-            succeed_task(tick, row, Transition.RESOLVE, cause=None, message=None, output=output)
+            succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, message=None, output=output)
 
 
 def _collect_child_outputs(tick: Tick, child: RunRow) -> str:

@@ -13,14 +13,14 @@ from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import dump_json
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, Transition
-from warrener.db.rows.events import ANY_KEY, InboxItemType
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
+from warrener.db.rows.events import ANY_KEY, EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key, split_data_path
 from warrener.workflow.planning.unresolved_spec import build_context, parse_unresolved_spec
 from warrener.workflow.templates.compiler import compile_template
-from warrener.workflow.templates.filters import RenderBudget
-from warrener_services.scheduler.events.rendering import render_announcement, render_line
+from warrener.workflow.templates.filters import TemplateOutputBudget
+from warrener_services.scheduler.events.data_templates import render_announcement, render_line
 from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -41,16 +41,16 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
         path = f"{product['dataset'].partition('/')[0]}/{ANY_KEY}"
         if tick.cpu.allows(row):
             with tick.cpu.step(row), suppress(ValueError):
-                budget = RenderBudget(eval_budget=tick.cost.new_evaluation_budget())
+                budget = TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget())
                 path = render_line(
                     compile_template(product["dataset"]), build_context(unresolved_spec, {}), budget, "dataset"
                 )
         partitions.append(split_data_path(row.project, path))
     if partitions:
-        tick.add_inbox_item(InboxItemType.PROMISE, format_task_key(row.ref), dump_json(partitions))
+        tick.add_inbox_item(EventProcessorInboxType.PROMISE, format_task_key(row.ref), dump_json(partitions))
 
 
-def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any) -> None:
+def succeed_task(tick: Tick, row: TaskRow, transition: TaskTransition, **fields: Any) -> None:
     """Mark a task as succeeded and publish its results. The task fails instead if a `produces` template fails."""
     if row.policy.uses_events:
         try:
@@ -58,14 +58,14 @@ def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any
             notes = _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
             if (
                 "defer" in unresolved_spec.get("data", ())
-                and transition is Transition.SUCCEED
+                and transition is TaskTransition.SUCCEED
                 and row.wait_state.cache_attempt is None
             ):
                 notes.append("the task has `defer`, but finished without deferring (see `warrener tasks defer`)")
             if notes:
                 fields["message"] = f"note: {notes[0]}"
         except TaskFailedError as error:
-            transition = Transition.CONFIRM_CANCEL if row.state is TaskState.CANCELLING else Transition.FAIL
+            transition = TaskTransition.CONFIRM_CANCEL if row.state is TaskState.CANCELLING else TaskTransition.FAIL
             fields |= {"cause": FailureCause.TEMPLATE, "message": f"task '{row.name}', {error}", "output": None}
     tick.transition(row, transition, **fields)
 
@@ -83,7 +83,10 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             "output": json.loads(output),
             "attempt": row.attempt,
         }
-        root, budget = list_run_ancestry(tick, row.run)[-1], RenderBudget(eval_budget=tick.cost.new_evaluation_budget())
+        root, budget = (
+            list_run_ancestry(tick, row.run)[-1],
+            TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget()),
+        )
         producer = {
             "by": f"workflow {root.workflow}",
             "run": row.run,
@@ -95,10 +98,10 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             {**producer, **render_announcement(product, context, budget, f"produces[{n}]")}
             for n, product in enumerate(products)
         ]
-        tick.add_inbox_item(InboxItemType.PRODUCED, row.project, dump_json(produced))
+        tick.add_inbox_item(EventProcessorInboxType.PRODUCED, row.project, dump_json(produced))
     if row.wait_state.leader_ticket is not None and is_cache_key_unchanged(tick, row, unresolved_spec):
         tick.add_inbox_item(
-            InboxItemType.RESULT_COMPUTED,
+            EventProcessorInboxType.RESULT_COMPUTED,
             format_task_key(row.ref),
             dump_json({"output": output, "attempt": row.attempt}),
         )

@@ -11,23 +11,23 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import TaskState, Transition, WaitType
+from warrener.core.task_states import DeferredWaitType, TaskState, TaskTransition
 from warrener.core.timezones import SECOND
-from warrener.db.rows.events import InboxItemType
+from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.conditions import (
-    CallbackCondition,
-    ExternalJob,
-)
 from warrener.events.topics import (
     compute_short_digest,
     format_task_key,
 )
+from warrener.events.wait_conditions import (
+    CallbackCondition,
+    ExternalJob,
+)
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.workflow.planning.unresolved_spec import parse_unresolved_spec
-from warrener.workflow.spec.external import TOKEN_ARGUMENT
+from warrener.workflow.spec.external_jobs import TOKEN_ARGUMENT
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.waits import repeat_attempt, start_wait
 from warrener_services.scheduler.tick.tick import Tick
@@ -49,12 +49,12 @@ def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) ->
     if hit is None and not is_done:
         return False  # The inputs cannot be hashed, so the job itself could not run either.
     if row.state is TaskState.CANCELLING:
-        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
     elif hit is None:
         tick.update_wait_state(row, cache_attempt=None, inputs_digest=compute_short_digest(str(report.output)))
         repeat_attempt(tick, row, "its inputs were hashed for the cache key")
     elif is_done:
-        succeed_task(tick, row, Transition.SUCCEED, output=hit.output, cause=None, message=hit.message)
+        succeed_task(tick, row, TaskTransition.SUCCEED, output=hit.output, cause=None, message=hit.message)
     else:
         tick.update_wait_state(row, cache_attempt=None)
         repeat_attempt(tick, row, f"cache miss: {report.message}")
@@ -90,12 +90,12 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
     ):
         condition.job = ExternalJob(system=system, id=job, details=output["job"], timeout=timeout)
     elif is_cancelled:
-        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return True
     else:
         condition.timeout = timeout
     tick.update_wait_state(row, external_job_id=condition.job.id if condition.job else None)
-    start_wait(tick, row, WaitType.CALLBACK, [condition])
+    start_wait(tick, row, DeferredWaitType.CALLBACK, [condition])
     if is_cancelled:
         stop_external_job(tick, row)
     return True
@@ -106,10 +106,10 @@ def stop_external_job(tick: Tick, row: TaskRow) -> bool:
 
     The task finishes when the job does.
     """
-    if row.wait_type is not WaitType.CALLBACK or row.wait_state.external_job_id is None:
+    if row.wait_type is not DeferredWaitType.CALLBACK or row.wait_state.external_job_id is None:
         return False
     if row.cause != FailureCause.CANCELLED:
         tick.tasks.mark_dirty(row)
         row.cause = FailureCause.CANCELLED
-        tick.add_inbox_item(InboxItemType.STOP, format_task_key(row.ref))
+        tick.add_inbox_item(EventProcessorInboxType.STOP, format_task_key(row.ref))
     return True

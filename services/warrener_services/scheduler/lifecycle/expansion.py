@@ -17,18 +17,18 @@ from warrener.core.run_states import RunState, RunTransition
 from warrener.core.task_states import TaskState
 from warrener.core.timezones import get_next_wall_time
 from warrener.db.base import Transaction
-from warrener.db.rows.maps import MapItemsRow
+from warrener.db.rows.map_tasks import MapItemChunkRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks, find_downstream
+from warrener.scheduling.critical_paths import build_successor_lists, compute_upward_ranks, find_downstream
 from warrener.scheduling.ordering import NEVER, get_initial_level
 from warrener.scheduling.task_policy import parse_policy
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
-from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.planning.run_admission import get_run_context
 from warrener.workflow.scheduling_policy import (
     DEFAULT_POLICY,
-    ActivePolicy,
+    ActiveSchedulingPolicy,
     SchedulingPolicy,
     apply_task_classes,
     load_active_policy,
@@ -45,7 +45,7 @@ from warrener_services.scheduler.state.run_times import (
     MAX_TASKS_PER_WORKFLOW,
     get_planned_duration_s,
 )
-from warrener_services.scheduler.state.runs import PlanChunk, RejectedPlan
+from warrener_services.scheduler.state.runs import RejectedRunPlan, RunPlanChunk
 from warrener_services.scheduler.tick.tick import Tick
 
 LARGE_RUN_TASKS = 5_000
@@ -69,7 +69,7 @@ class NewRunPlanningJob:
     run: RunId
     now: datetime
 
-    def plan(self, tx: Transaction) -> Iterable[PlanChunk | RejectedPlan]:
+    def plan(self, tx: Transaction) -> Iterable[RunPlanChunk | RejectedRunPlan]:
         """Return the chunks that are not in the database yet, or none if the run is no longer `accepted`."""
         run = tx.runs.load([self.run]).get(self.run)
         definition = None if run is None else tx.runs.get_definition(run.digest)
@@ -79,14 +79,17 @@ class NewRunPlanningJob:
         means_s = tx.run_times.get_means(run.workflow, MAX_TASKS_PER_WORKFLOW)
         parent_tasks = tx.tasks.load([run.parent_task] if run.parent_task else [])
         latest_deadline = min((row.deadline_at for row in parent_tasks.values()), default=NEVER)
-        targets, file = load_active_targets(tx, NO_ACTIVE_TARGETS).config, load_active_policy(tx, ActivePolicy()).policy
+        targets, file = (
+            load_active_targets(tx, NO_ACTIVE_TARGETS).config,
+            load_active_policy(tx, ActiveSchedulingPolicy()).policy,
+        )
         return _plan_or_reject(
-            ExpansionInput(run, definition, means_s, existing, self.now, targets, latest_deadline, file)
+            RunExpansionInput(run, definition, means_s, existing, self.now, targets, latest_deadline, file)
         )
 
 
 @dataclass(frozen=True, slots=True)
-class ExpansionInput:
+class RunExpansionInput:
     """Everything that is needed to plan a large run without database access.
 
     `means_s` holds the historical run times by task name. `existing` holds the numbers of the tasks that are already in
@@ -109,7 +112,7 @@ def is_large_plan(plan: RunPlan) -> bool:
     return len(plan.tasks) > LARGE_RUN_TASKS or plan.size_bytes > LARGE_RUN_BYTES
 
 
-def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
+def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
     """Plan a run and yield it in chunks.
 
     Raises:
@@ -137,7 +140,7 @@ def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
             size += len(task.spec_json) + sum(len(text) for _, text in task.items)
             end += 1
         batch = missing[start:end]
-        yield PlanChunk(
+        yield RunPlanChunk(
             len(plan.tasks),
             [
                 build_task_row(
@@ -210,16 +213,16 @@ def build_task_row(
     )
 
 
-def build_item_rows(run: RunRow, task: TaskPlan) -> list[MapItemsRow]:
+def build_item_rows(run: RunRow, task: TaskPlan) -> list[MapItemChunkRow]:
     """Build the database rows that hold a map's item list."""
-    return [MapItemsRow(run.id, task.n, first, text) for first, text in task.items]
+    return [MapItemChunkRow(run.id, task.n, first, text) for first, text in task.items]
 
 
-def _plan_or_reject(inputs: ExpansionInput) -> Iterable[PlanChunk | RejectedPlan]:
+def _plan_or_reject(inputs: RunExpansionInput) -> Iterable[RunPlanChunk | RejectedRunPlan]:
     try:
         yield from plan_in_chunks(inputs)
     except InvalidWorkflowError as error:  # The run was accepted by a different software version.
-        yield RejectedPlan(str(error))
+        yield RejectedRunPlan(str(error))
 
 
 def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:

@@ -8,11 +8,11 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.unresolved_spec import evaluate_until, parse_unresolved_spec
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
-from warrener_services.scheduler.lifecycle.map_readers import is_reader, save_page
+from warrener_services.scheduler.lifecycle.map_item_readers import is_reader, save_page
 from warrener_services.scheduler.tick.tick import Tick
 
 _CONTINUE_DELAY = timedelta(seconds=1)
@@ -47,12 +47,12 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
     if done:
         return False
     if row.state is TaskState.CANCELLING:
-        tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
     elif problem is not None:
-        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=problem)
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=problem)
     elif is_last:
         message = f"its `until` condition is still false after {repeat['max']:,} iterations: {repeat['until']}"
-        tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=message, output=None)
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message, output=None)
     else:
         _start_next_iteration(tick, row, repeat, iteration, json.loads(output))
     return True
@@ -62,8 +62,8 @@ def continue_if_requested(tick: Tick, row: TaskRow, exit_code: int | None) -> bo
     """Schedule another attempt if a job saved a checkpoint and exited with `continue_exit`. Return whether it did."""
     if not exit_code or exit_code != row.policy.continue_exit or row.state is TaskState.CANCELLING:
         return False
-    tick.record_attempt(row, Transition.REPEAT, None, "it saved a checkpoint and will resume", exit_code)
-    tick.schedule_attempt(row, Transition.REPEAT, tick.now + _CONTINUE_DELAY)
+    tick.record_attempt(row, TaskTransition.REPEAT, None, "it saved a checkpoint and will resume", exit_code)
+    tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now + _CONTINUE_DELAY)
     return True
 
 
@@ -73,8 +73,8 @@ def reset_iterations(tick: Tick, row: TaskRow) -> None:
 
 
 def _start_next_iteration(tick: Tick, row: TaskRow, repeat: Mapping[str, Json], iteration: int, output: Json) -> None:
-    tick.record_attempt(row, Transition.REPEAT, None, f"iteration {iteration:,}", row.exit_code)
-    tick.schedule_attempt(row, Transition.REPEAT, tick.now + timedelta(seconds=repeat["delay_s"]), tries=0)
+    tick.record_attempt(row, TaskTransition.REPEAT, None, f"iteration {iteration:,}", row.exit_code)
+    tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now + timedelta(seconds=repeat["delay_s"]), tries=0)
     # Its `awaits` conditions may depend on the iteration, so they must be checked again.
     tick.update_wait_state(row, conditions_met=False)
     _set_iteration(tick, row, {"iteration": iteration + 1, "previous_output": output})

@@ -17,13 +17,13 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskState, Transition
-from warrener.db.rows.maps import MapItemsRow, MapRow
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskState, TaskTransition
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.joins import ON_EACH, EdgeVerdict, JoinMode, evaluate_edge
+from warrener.scheduling.joins import ON_EACH, DependencyVerdict, JoinMode, evaluate_edge
 from warrener.scheduling.maps import (
     MAX_ITEMS_PER_TICK,
     count_startable_items,
@@ -48,12 +48,12 @@ from warrener.workflow.planning.unresolved_spec import (
     parse_unresolved_spec,
     resolve_spec,
 )
-from warrener.workflow.templates.filters import RenderBudget, TemplateError
+from warrener.workflow.templates.filters import TemplateError, TemplateOutputBudget
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import start_child_run
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
-from warrener_services.scheduler.lifecycle.map_readers import collect_lines, start_reader
+from warrener_services.scheduler.lifecycle.map_item_readers import collect_lines, start_reader
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short
 from warrener_services.scheduler.tick.tick import Tick
@@ -89,8 +89,8 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
     if tick.state.maps.get(row.ref) is not None:
         _wait_for_items(tick, row)
     elif "made_by" in fields:
-        _register_map(tick, ActiveMap(MapRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0)))
-        tick.transition(row, Transition.DEFER, due_at=None)
+        _register_map(tick, ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0)))
+        tick.transition(row, TaskTransition.DEFER, due_at=None)
     elif "of" in fields:
         if not _end_if_upstream_empty(tick, row, followed := TaskRef(row.run, fields["of"])):
             _open_with_items(tick, row, fields, _get_followed_size(tick, row, followed), [])
@@ -102,7 +102,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
 
 def _compute_items_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], context: dict[str, Json]) -> None:
     try:
-        items = resolve_items(fields, context, RenderBudget(tick.cost.new_evaluation_budget(), MAX_ITEMS_CHARS))
+        items = resolve_items(fields, context, TemplateOutputBudget(tick.cost.new_evaluation_budget(), MAX_ITEMS_CHARS))
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', for_each: {problem}") from problem
     save_items(tick, row.run, row.n, chunk_items(items))
@@ -111,11 +111,11 @@ def _compute_items_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], co
 
 def _open_with_items(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int, items: list[Json]) -> None:
     if not size:
-        succeed_task(tick, row, Transition.RESOLVE, cause=None, output="[]")
+        succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, output="[]")
         return
     first = tick.get_last_task_number(row.run) + 1
     _register_map(
-        tick, ActiveMap(MapRow(row.run, row.n, row.shard, first, size), parse_map_policy(fields), items=items)
+        tick, ActiveMap(MapTaskRow(row.run, row.n, row.shard, first, size), parse_map_policy(fields), items=items)
     )
     _wait_for_items(tick, row)
 
@@ -127,7 +127,7 @@ def _register_map(tick: Tick, active_map: ActiveMap) -> None:
 
 def _wait_for_items(tick: Tick, row: TaskRow) -> None:
     if row.state is not TaskState.DEFERRED:  # A map that was waiting for its reader is already deferred.
-        tick.transition(row, Transition.DEFER, due_at=None)
+        tick.transition(row, TaskTransition.DEFER, due_at=None)
     tick.state.maps.mark_pending(row.ref)
     if row.fanout:
         tick.maps.opened.append(row)
@@ -135,7 +135,7 @@ def _wait_for_items(tick: Tick, row: TaskRow) -> None:
 
 def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> None:
     """Store a map's item list, replacing any previous list."""
-    rows = [MapItemsRow(run, n, first, text) for first, text in chunks]
+    rows = [MapItemChunkRow(run, n, first, text) for first, text in chunks]
     removed = {*tick.tx.maps.list_chunk_starts(TaskRef(run, n))} - {row.first for row in rows}
     if tick.tasks.get_changed(TaskRef(run, n)) is not None:  # This tick may already have saved a different list.
         tick.changes.maps.new_items[:] = [
@@ -160,7 +160,7 @@ def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
         return False
     upstream = tick.tasks.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
     if upstream.state is TaskState.SKIPPED:
-        tick.transition(row, Transition.SKIP, cause=SkipReason.NEED, message=f"{upstream.name} was skipped")
+        tick.transition(row, TaskTransition.SKIP, cause=SkipReason.NEED, message=f"{upstream.name} was skipped")
     elif upstream.state is not TaskState.SUCCEEDED:
         _fail_upstream(tick, row, upstream)
     return upstream.state is not TaskState.SUCCEEDED
@@ -169,7 +169,7 @@ def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
 def _fail_upstream(tick: Tick, row: TaskRow, followed: TaskRow) -> None:
     """Mark a map as `upstream_failed`, with a message that names the first failed map in the chain."""
     first = followed.message if followed.state is TaskState.UPSTREAM_FAILED else None
-    tick.transition(row, Transition.UPSTREAM_FAIL, message=first or f"it needs {followed.name}, which has failed")
+    tick.transition(row, TaskTransition.UPSTREAM_FAIL, message=first or f"it needs {followed.name}, which has failed")
 
 
 def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
@@ -187,13 +187,13 @@ def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
     return 0
 
 
-def get_map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
+def get_map_row(tick: Tick, ref: TaskRef) -> MapTaskRow | None:
     """Return the row with a map's item counts, including this tick's changes, or None if the task has no items."""
     row = get_cached_map_row(tick, ref) or tick.tx.maps.load([ref]).get(ref)
     return row if row is not None and row.size else None
 
 
-def get_cached_map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
+def get_cached_map_row(tick: Tick, ref: TaskRef) -> MapTaskRow | None:
     """Return a map's row without a database query, if the map is open or this tick has changed it."""
     active_map = tick.state.maps.get(ref)
     return active_map.row if active_map is not None else tick.maps.get_changed(ref)
@@ -241,10 +241,10 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
 def discard_items(tick: Tick, row: TaskRow) -> None:
     """Discard the previous items of a task that was rerun and finished without items, or that is no longer a map."""
     if row.for_each and (old := get_map_row(tick, row.ref)) is not None:
-        tick.maps.save(MapRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
+        tick.maps.save(MapTaskRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
 
-def reopen_map(tick: Tick, row: MapRow, retried: int, failed: int) -> None:
+def reopen_map(tick: Tick, row: MapTaskRow, retried: int, failed: int) -> None:
     """Reopen a finished map with the same items.
 
     `retried` is the number of items that run again, and `failed` is the number that stay failed.
@@ -308,7 +308,7 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
         _start_items(tick, active_map, template, run)
 
 
-def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run: RunRow) -> None:
+def _advance_file_reader(tick: Tick, row: MapTaskRow, template: MapItemTemplate, run: RunRow) -> None:
     """Start the task that reads a map's items from a file or, once that task has finished, start the map with them."""
     stored = tick.tx.tasks.load([row.ref, row.reader])
     task = tick.tasks.get_current(stored[row.ref])
@@ -328,7 +328,7 @@ def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run
                 tick, task, fields, build_context(template.unresolved_spec, template.upstream_results)
             )
     except TaskFailedError as error:
-        tick.transition(task, Transition.FAIL, cause=error.cause, message=str(error))
+        tick.transition(task, TaskTransition.FAIL, cause=error.cause, message=str(error))
 
 
 def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> None:
@@ -354,7 +354,7 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
             tick.state.maps.mark_all_pending(run.id)
 
 
-def _add_to_run_counts(tick: Tick, run: RunRow, row: MapRow, started: int) -> None:
+def _add_to_run_counts(tick: Tick, run: RunRow, row: MapTaskRow, started: int) -> None:
     run.tasks += started
     run.unfinished += started
     tick.runs.mark_dirty(run)
@@ -501,7 +501,10 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             unresolved_spec, template.upstream_results, named, eval_budget=tick.cost.new_evaluation_budget()
         ):
             tick.transition(
-                row, Transition.SKIP, cause=SkipReason.WHEN, message=f"its `when` condition is false: {fields['when']}"
+                row,
+                TaskTransition.SKIP,
+                cause=SkipReason.WHEN,
+                message=f"its `when` condition is false: {fields['when']}",
             )
             return
         if "item_data" in unresolved_spec:
@@ -521,9 +524,9 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             return
     except (TaskFailedError, TemplateError) as error:
         row.spec, row.templated = EMPTY_SPEC, False
-        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return
-    tick.make_ready(row, Transition.NEEDS_MET)
+    tick.make_ready(row, TaskTransition.NEEDS_MET)
 
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
@@ -539,19 +542,19 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
         tick.tx.tasks.load([row.ref])[row.ref]
     )  # The row in `template.task` may be out of date.
     if active_map.is_cancelling:
-        tick.transition(task, Transition.CANCEL)
+        tick.transition(task, TaskTransition.CANCEL)
         return
     active_map.ended_by_items = True
     if not is_tolerated(row, active_map.policy):
         allowed = f"; `tolerate` allows {active_map.policy.tolerate}" if active_map.policy.tolerate else ""
         tick.transition(
-            task, Transition.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}"
+            task, TaskTransition.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}"
         )
     elif (followed := _find_failed_followed_map(tick, row.run, template)) is not None:
-        tick.transition(task, Transition.UNDEFER, cause=None)
+        tick.transition(task, TaskTransition.UNDEFER, cause=None)
         _fail_upstream(tick, task, followed)
     else:
-        succeed_task(tick, task, Transition.RESOLVE, cause=None)
+        succeed_task(tick, task, TaskTransition.RESOLVE, cause=None)
 
 
 def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate) -> TaskRow | None:
@@ -562,7 +565,7 @@ def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate)
     followed = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
     return (
         followed
-        if followed.state in FINAL_TASK_STATES and evaluate_edge(ON_EACH, followed.state) is EdgeVerdict.BROKEN
+        if followed.state in FINAL_TASK_STATES and evaluate_edge(ON_EACH, followed.state) is DependencyVerdict.BROKEN
         else None
     )
 

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from functools import partial
 
 from warrener.core.ids import RunId, get_creation_key
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TaskState, Transition
-from warrener.db.rows.commands import CommandAction
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskState, TaskTransition
+from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.tick.tick import Tick
@@ -73,7 +73,7 @@ def release_task(tick: Tick, row: TaskRow) -> None:
         row.due_at = tick.now
         tick.state.schedule_poll(tick.now)
     else:
-        tick.make_ready(row, Transition.NEEDS_MET)
+        tick.make_ready(row, TaskTransition.NEEDS_MET)
 
 
 def pause_run(tick: Tick, run: RunRow) -> bool:
@@ -89,7 +89,7 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
     known = [row for row in tick.state.ready_queues.rows.values() if row.run == run.id]
     for row in {row.ref: row for row in (*known, *map(tick.tasks.get_current, stored))}.values():
         if row.state is TaskState.READY:
-            tick.transition(row, Transition.HOLD, due_at=None)
+            tick.transition(row, TaskTransition.HOLD, due_at=None)
     return _continue_next_tick(tick, is_done=is_complete)
 
 

@@ -8,11 +8,11 @@ from collections.abc import Iterable
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.rows.commands import RunCommand
+from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key
-from warrener.scheduling.ordering import Urgency, combine_urgencies, get_aged_level, inherit_urgency
+from warrener.scheduling.ordering import TaskUrgency, combine_urgencies, get_aged_level, inherit_urgency
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
 from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 from warrener_services.scheduler.tick.tick import Tick
@@ -37,7 +37,7 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
     inherited = tick.tx.events.inherited_urgencies.get([*ancestors, *(format_task_key(row.ref) for row in stored)])
     for row in map(tick.tasks.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
         urgencies = [
-            Urgency(*inherited[name][1:]) for name in (*ancestors, format_task_key(row.ref)) if name in inherited
+            TaskUrgency(*inherited[name][1:]) for name in (*ancestors, format_task_key(row.ref)) if name in inherited
         ]
         set_inherited_urgency(
             tick, row, combine_urgencies(urgencies) if urgencies and row.state not in FINAL_TASK_STATES else None
@@ -63,9 +63,9 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
         tick.add_command(run.id, "inherit_urgency")
 
 
-def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -> None:
+def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: TaskUrgency | None) -> None:
     """Set a task's priority, deadline and critical path to the more urgent of its own and the inherited values."""
-    own, current = row.own_urgency, Urgency(row.priority, row.deadline_at, -row.minus_path_s)
+    own, current = row.own_urgency, TaskUrgency(row.priority, row.deadline_at, -row.minus_path_s)
     effective = own if inherited is None else inherit_urgency(own, inherited)
     if effective == current:
         return

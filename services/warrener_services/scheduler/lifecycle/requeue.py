@@ -10,7 +10,7 @@ from datetime import timedelta
 from itertools import takewhile
 
 from warrener.core.errors import FailureCause
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.tick.tick import Tick
@@ -35,20 +35,23 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
     count = row.requeues + counts
     if (message := _get_give_up_message(tick, row, count, reason)) is not None:
         tick.transition(
-            row, Transition.FAIL, cause=FailureCause.LOST, message=f"{message}; it will not be retried automatically"
+            row,
+            TaskTransition.FAIL,
+            cause=FailureCause.LOST,
+            message=f"{message}; it will not be retried automatically",
         )
         return
     tick.tasks.mark_dirty(row)
     tick.record_attempt(
-        row, Transition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
+        row, TaskTransition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
     )
     row.requeues = count
     # The time since the dispatch counts towards the delay.
     due_at = min(row.dispatched_at or tick.now, tick.now) + get_requeue_delay(count)
     if due_at <= tick.now or not counts:
-        tick.make_ready(row, Transition.REQUEUE)
+        tick.make_ready(row, TaskTransition.REQUEUE)
     else:
-        tick.schedule_attempt(row, Transition.REPEAT, cap_to_start_deadline(tick, row, due_at))
+        tick.schedule_attempt(row, TaskTransition.REPEAT, cap_to_start_deadline(tick, row, due_at))
 
 
 def get_requeue_delay(requeues: int) -> timedelta:
@@ -63,7 +66,7 @@ def _get_give_up_message(tick: Tick, row: TaskRow, count: int, reason: str | Non
     if count < MAX_LOST_ATTEMPTS or row.started_at is None:
         return None
     earlier = takewhile(
-        lambda attempt: attempt.transition == Transition.REQUEUE, reversed(tick.tx.tasks.list_attempts(row.ref))
+        lambda attempt: attempt.transition == TaskTransition.REQUEUE, reversed(tick.tx.tasks.list_attempts(row.ref))
     )
     if min(count, 1 + sum(attempt.started_at is not None for attempt in earlier)) < MAX_LOST_ATTEMPTS:
         return None

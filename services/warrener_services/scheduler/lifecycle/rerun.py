@@ -11,28 +11,28 @@ from operator import itemgetter
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES, RunTransition
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
     SkipReason,
     TaskFlag,
     TaskState,
-    Transition,
+    TaskTransition,
 )
-from warrener.db.rows.maps import MapRow
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.graph import find_downstream
-from warrener.scheduling.joins import ON_EACH, ON_STARTED, EdgeVerdict, JoinMode, evaluate_edge
+from warrener.scheduling.critical_paths import find_downstream
+from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, JoinMode, evaluate_edge
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import group_generated_tasks
-from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.loops import reset_iterations
-from warrener_services.scheduler.lifecycle.map_readers import is_reader
+from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import (
     close_map,
     counts_as_failed,
@@ -43,8 +43,9 @@ from warrener_services.scheduler.lifecycle.maps import (
 )
 from warrener_services.scheduler.lifecycle.priority_inheritance import refresh_inherited_urgency
 from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome, reset_run_outcome
-from warrener_services.scheduler.lifecycle.sites import unpin_if_site_lost
+from warrener_services.scheduler.lifecycle.site_pinning import unpin_if_site_lost
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_replaced_items
+from warrener_services.scheduler.lifecycle.started_task_revision import update_item_specs
 from warrener_services.scheduler.lifecycle.successors import (
     apply_upstream_result,
     get_chosen_case,
@@ -52,9 +53,8 @@ from warrener_services.scheduler.lifecycle.successors import (
     is_joining,
     start_task,
 )
-from warrener_services.scheduler.lifecycle.task_updates import update_item_specs
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
-from warrener_services.scheduler.state.validation import find_row_fault
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
 from warrener_services.scheduler.tick.runs import OutdatedGeneratedTasks
 from warrener_services.scheduler.tick.tick import Tick
@@ -92,15 +92,17 @@ class RunGraph:
         A task with a failed dependency is rerun only if that dependency is rerun. If the dependency's failure was
         allowed or handled, the task stays as it is, and so does any join downstream of it.
         """
-        seen: dict[int, EdgeVerdict] = defaultdict(lambda: EdgeVerdict.NEUTRAL)
+        seen: dict[int, DependencyVerdict] = defaultdict(lambda: DependencyVerdict.NEUTRAL)
         for need, n, condition in self.needs:
             if (
                 self.rows[n].state is TaskState.UPSTREAM_FAILED
                 and (before := self.rows[need]).state in FINAL_TASK_STATES
             ):
                 seen[n] |= evaluate_edge(condition, before.state, get_chosen_case(before))
-        takes_any = {n for n in seen if EdgeVerdict.SATISFIED in seen[n] and self.rows[n].policy.join is JoinMode.ANY}
-        return self.unsuccessful - ({n for n in seen if EdgeVerdict.BROKEN in seen[n]} - takes_any)
+        takes_any = {
+            n for n in seen if DependencyVerdict.SATISFIED in seen[n] and self.rows[n].policy.join is JoinMode.ANY
+        }
+        return self.unsuccessful - ({n for n in seen if DependencyVerdict.BROKEN in seen[n]} - takes_any)
 
     @property
     def result_setters(self) -> set[int]:
@@ -279,7 +281,7 @@ def _find_replaced_items(tick: Tick, rows: Mapping[int, TaskRow]) -> set[int]:
     return {n for n, row in rows.items() if row.parent is not None and n not in lists.get(row.parent, ())}
 
 
-def _load_maps(tick: Tick, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]:
+def _load_maps(tick: Tick, refs: Collection[TaskRef]) -> dict[TaskRef, MapTaskRow]:
     """Return the map rows of those tasks that are maps, including this tick's changes."""
     return {
         **tick.tx.maps.load(refs),
@@ -387,7 +389,7 @@ def reopen_tasks(
         override()
     for n in sorted(dropped_items):
         tick.transition(
-            rows[n], Transition.SKIP, cause=SkipReason.REQUESTED, message="its map's item list was recomputed"
+            rows[n], TaskTransition.SKIP, cause=SkipReason.REQUESTED, message="its map's item list was recomputed"
         )
     _apply_finished_dependencies(
         tick, run, graph, rerun, _mark_generated_tasks_outdated(tick, run, graph, rerun - overrides.keys())
@@ -592,14 +594,14 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
         tick.alert(resolution)
     if row.attempt and row.dispatched_at is not None:
         tick.record_attempt(
-            row, _END_TRANSITIONS.get(row.state, Transition.FAIL), row.cause, row.message or "", row.exit_code
+            row, _END_TRANSITIONS.get(row.state, TaskTransition.FAIL), row.cause, row.message or "", row.exit_code
         )
     if row.state is TaskState.READY:
-        tick.transition(row, Transition.HOLD)
+        tick.transition(row, TaskTransition.HOLD)
     elif row.state is TaskState.DEFERRED:  # The task is waiting for approval, a condition or the cache.
-        tick.transition(row, Transition.UNDEFER)
+        tick.transition(row, TaskTransition.UNDEFER)
     if row.state is not TaskState.WAITING:
-        tick.transition(row, Transition.REOPEN)
+        tick.transition(row, TaskTransition.REOPEN)
         reset_wait_clock(tick, row)
     tick.tasks.mark_dirty(row)
     for name, value in _INITIAL_FIELDS.items():
@@ -613,9 +615,9 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
 
 
 _END_TRANSITIONS = {
-    TaskState.SUCCEEDED: Transition.SUCCEED,
-    TaskState.CANCELLED: Transition.CONFIRM_CANCEL,
-    TaskState.EXPIRED: Transition.EXPIRE,
+    TaskState.SUCCEEDED: TaskTransition.SUCCEED,
+    TaskState.CANCELLED: TaskTransition.CONFIRM_CANCEL,
+    TaskState.EXPIRED: TaskTransition.EXPIRE,
 }
 _INITIAL_FIELDS = dict.fromkeys(
     (

@@ -20,11 +20,11 @@ from typing import Any
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import SkipReason, TaskFlag, TaskState, Transition
-from warrener.db.rows.commands import AuditEntry
+from warrener.core.task_states import SkipReason, TaskFlag, TaskState, TaskTransition
+from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.graph import list_run_windows, validate_run_windows
+from warrener.events.workflow_links import list_run_windows, validate_run_windows
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
 from warrener.workflow.planning.revision import (
@@ -35,7 +35,7 @@ from warrener.workflow.planning.revision import (
     has_tasks,
     has_work_changed,
 )
-from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.admission import check_installation_support, get_queue_priority
 from warrener_services.scheduler.lifecycle.expansion import (
     LARGE_RUN_TASKS,
@@ -56,14 +56,14 @@ from warrener_services.scheduler.lifecycle.run_completion import (
     reads_run_outcome,
     recompute_run_outcome,
 )
-from warrener_services.scheduler.lifecycle.successors import apply_upstream_result, is_idle, is_joining
-from warrener_services.scheduler.lifecycle.task_updates import (
+from warrener_services.scheduler.lifecycle.started_task_revision import (
     can_keep_items,
     copy_urgency,
     has_stored_items,
     restore_queue_times,
     update_queued_items,
 )
+from warrener_services.scheduler.lifecycle.successors import apply_upstream_result, is_idle, is_joining
 from warrener_services.scheduler.lifecycle.waits import reset_wait_state
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -343,7 +343,7 @@ def apply_latest_specs(
     return respecified
 
 
-def _is_revision_entry(entry: AuditEntry) -> bool:
+def _is_revision_entry(entry: RunAuditEntry) -> bool:
     return entry.action == "change" or (entry.action == "rerun" and "digest" in parse_json_object(entry.detail))
 
 
@@ -425,7 +425,7 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     reset_wait_state(tick, row, task.spec if task.is_unresolved else {})
     if row.state is TaskState.READY:
         # Its position in the ready queue depends on the fields that change.
-        tick.transition(row, Transition.HOLD, due_at=None)
+        tick.transition(row, TaskTransition.HOLD, due_at=None)
     row.kind, row.policy, row.priority, row.slots = source.kind, source.policy, source.priority, source.slots
     row.scheduling_key, row.base_urgency = source.scheduling_key, None
     row.flags &= TaskFlag.APPROVED  # The other flags describe work that was done with the old spec.
@@ -461,13 +461,13 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
 def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
     """Skip a task that the revision has removed. If the task has already started, it is left to finish."""
     if row.state is TaskState.READY:
-        tick.transition(row, Transition.HOLD, due_at=None)
+        tick.transition(row, TaskTransition.HOLD, due_at=None)
     elif is_idle(row):
-        tick.transition(row, Transition.UNDEFER)
+        tick.transition(row, TaskTransition.UNDEFER)
     if row.state is TaskState.WAITING:
         if run.final_task_count is not None and row.policy.is_finally:
             run.final_task_count = run.final_task_count - 1 or None
-        tick.transition(row, Transition.SKIP, cause=SkipReason.REMOVED, message="removed from the workflow")
+        tick.transition(row, TaskTransition.SKIP, cause=SkipReason.REMOVED, message="removed from the workflow")
 
 
 def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:

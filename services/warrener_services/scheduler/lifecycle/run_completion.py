@@ -14,7 +14,7 @@ from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, InterimRunResult, compute_interim_result
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
-from warrener.db.rows.commands import CANCEL_ALL_DETAIL
+from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.child_runs import finish_parent_task
@@ -24,7 +24,7 @@ from warrener_services.scheduler.lifecycle.successors import (
     propagate_to_successors,
     start_task,
 )
-from warrener_services.scheduler.state.validation import find_row_fault
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from warrener.core.task_states import TaskState, Transition
+from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.scheduler.tick.tick import Tick
@@ -41,7 +41,7 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
     reason = "no worker could start it within" if need is None else f"{need} finished too late for"
     tick.transition(
         row,
-        Transition.EXPIRE,
+        TaskTransition.EXPIRE,
         message=f"{reason} its start timeout of {row.policy.start_timeout_s:g} s",
         worker=None,
     )
@@ -53,7 +53,7 @@ def _has_started(tick: Tick, row: TaskRow) -> bool:
         return False
     attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts.ended)
     return any(
-        attempt.started_at or attempt.transition == Transition.SUCCEED
+        attempt.started_at or attempt.transition == TaskTransition.SUCCEED
         for attempt in attempts
         if (attempt.run, attempt.n) == row.ref
     )

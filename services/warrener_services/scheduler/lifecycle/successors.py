@@ -9,14 +9,14 @@ from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import TaskKind
-from warrener.core.task_states import SkipReason, TaskFlag, TaskState, Transition, WaitType
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import DeferredWaitType, SkipReason, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
     ON_CASE,
     ON_EACH,
     ON_STARTED,
-    EdgeVerdict,
+    DependencyVerdict,
     JoinDecision,
     evaluate_edge,
     evaluate_join,
@@ -41,7 +41,7 @@ from warrener_services.scheduler.lifecycle.maps import (
 from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_ended_task
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, check_cache, is_blocked
-from warrener_services.scheduler.state.validation import find_row_fault
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -169,21 +169,23 @@ def is_joining(row: TaskRow) -> bool:
 
 def is_idle(row: TaskRow) -> bool:
     """Return whether an unstarted task is deferred for approval, for its `awaits` conditions, or for the cache."""
-    return row.wait_type is WaitType.APPROVAL or is_blocked(row)
+    return row.wait_type is DeferredWaitType.APPROVAL or is_blocked(row)
 
 
 def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
     """Apply the result of one dependency to a task, and start, skip or fail the task if that decides its join."""
     if condition in (ON_EACH, ON_STARTED) and has_map_items(tick, need):
-        verdict = EdgeVerdict.SATISFIED  # The edge is satisfied once the map has items, whatever the map's result is.
+        verdict = (
+            DependencyVerdict.SATISFIED
+        )  # The edge is satisfied once the map has items, whatever the map's result is.
     else:
         has_started = condition != ON_STARTED or need.has_executed
         verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
     tick.tasks.mark_dirty(row)
     row.unmet_needs -= 1
-    decision, seen = evaluate_join(row.policy.join, EdgeVerdict(row.join_verdicts or 0), verdict, row.unmet_needs)
+    decision, seen = evaluate_join(row.policy.join, DependencyVerdict(row.join_verdicts or 0), verdict, row.unmet_needs)
     row.join_verdicts = int(seen) or None
-    if verdict in (EdgeVerdict.VOID, EdgeVerdict.BROKEN):
+    if verdict in (DependencyVerdict.VOID, DependencyVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
     if decision is JoinDecision.RUN:
         row.unmet_needs, row.cause, row.message = 0, None, None
@@ -191,7 +193,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row:
         if row.ref in tick.tasks.overdue:
             tick.tasks.overdue[row.ref] = row, need.name
     elif decision is not None:
-        tick.transition(row, Transition.SKIP if decision is JoinDecision.SKIP else Transition.UPSTREAM_FAIL)
+        tick.transition(row, TaskTransition.SKIP if decision is JoinDecision.SKIP else TaskTransition.UPSTREAM_FAIL)
 
 
 def has_map_items(tick: Tick, row: TaskRow) -> bool:
@@ -204,9 +206,9 @@ def get_chosen_case(need: TaskRow) -> str | None:
     return json.loads(need.output) if need.kind == TaskKind.SWITCH and need.output else None
 
 
-def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, verdict: EdgeVerdict) -> None:
+def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, verdict: DependencyVerdict) -> None:
     """Store on a task why it may be skipped or fail: its first failed dependency, else its first unmet one."""
-    if verdict is EdgeVerdict.BROKEN:
+    if verdict is DependencyVerdict.BROKEN:
         if row.message is None or row.cause is not None:
             # In a chain of failures, every task names the original failure.
             first = need.message if need.state is TaskState.UPSTREAM_FAILED else None
@@ -274,7 +276,7 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
             if not row.tries and not _resolve_spec(tick, row):
                 return
         except TaskFailedError as error:
-            tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+            tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
             return
     if check_delay_and_approval(tick, row) and (not row.templated or check_cache(tick, row)):
         _enqueue_task(tick, row)
@@ -291,7 +293,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     if not evaluate_when(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget()):
         tick.transition(
             row,
-            Transition.SKIP,
+            TaskTransition.SKIP,
             cause=SkipReason.WHEN,
             message=f"its `when` condition is false: {unresolved_spec['when']}",
         )
@@ -326,7 +328,7 @@ def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, 
     if row.kind == TaskKind.SWITCH:
         tick.transition(
             row,
-            Transition.RESOLVE,
+            TaskTransition.RESOLVE,
             cause=None,
             output=json.dumps(evaluate_switch(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget())),
         )
@@ -336,7 +338,7 @@ def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, 
 
 def _enqueue_task(tick: Tick, row: TaskRow) -> None:
     if row.kind != TaskKind.WORKFLOW:
-        tick.make_ready(row, Transition.NEEDS_MET)
+        tick.make_ready(row, TaskTransition.NEEDS_MET)
         return
     if row.run in tick.state.runs.paused or tick.throttles.get_capacity(row) < 1:
         tick.tasks.mark_dirty(row)
@@ -346,7 +348,7 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
     try:
         start_child_run(tick, row)
     except TaskFailedError as error:
-        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
 
 
 def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
@@ -361,8 +363,8 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
         timeout = policy.approve.timeout
         tick.transition(
             row,
-            Transition.DEFER,
-            wait_type=WaitType.APPROVAL,
+            TaskTransition.DEFER,
+            wait_type=DeferredWaitType.APPROVAL,
             message="it is waiting for approval: warrener tasks approve",
             due_at=None if timeout is None else tick.now + timeout,
         )
@@ -373,7 +375,7 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
 def approve_task(tick: Tick, row: TaskRow) -> None:
     """Start a task that was waiting for approval."""
     tick.tasks.set_flag(row, TaskFlag.APPROVED)
-    tick.transition(row, Transition.UNDEFER, message=None, due_at=None)
+    tick.transition(row, TaskTransition.UNDEFER, message=None, due_at=None)
     start_task(tick, row)
 
 

@@ -12,18 +12,18 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import TaskState, Transition, WaitType
+from warrener.core.task_states import DeferredWaitType, TaskState, TaskTransition
 from warrener.core.timezones import SECOND
-from warrener.db.rows.events import InboxItemType
+from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.conditions import CacheCondition, Condition, dump_conditions
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
+from warrener.events.wait_conditions import CacheCondition, Condition, dump_conditions
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, parse_limit_uses
-from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, AwaitRecord
+from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, LastAwaitRecord
 from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec, resolve_spec
-from warrener.workflow.templates.filters import RenderBudget
-from warrener_services.scheduler.events.rendering import compute_cache_key, describe_conditions, render_conditions
+from warrener.workflow.templates.filters import TemplateOutputBudget
+from warrener_services.scheduler.events.data_templates import compute_cache_key, describe_conditions, render_conditions
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_DEFER_TOKENS = 20
@@ -31,7 +31,7 @@ _MAX_DEFER_TOKENS = 20
 
 def is_blocked(row: TaskRow) -> bool:
     """Return whether an unstarted task is waiting for its `awaits` conditions or for the cache."""
-    return row.wait_type in (WaitType.AWAITS, WaitType.CACHE)
+    return row.wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE)
 
 
 def is_unstarted(row: TaskRow) -> bool:
@@ -51,7 +51,7 @@ def clear_wait_state(tick: Tick, row: TaskRow) -> None:
     if row.wait_state.text is not None and row.wait_state != row.wait_state.history:
         tick.tasks.mark_dirty(row)
         row.wait_state = row.wait_state.history
-        tick.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
+        tick.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
 
 
 def reset_wait_clock(tick: Tick, row: TaskRow) -> None:
@@ -80,7 +80,7 @@ def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
 
 
 def start_wait(
-    tick: Tick, row: TaskRow, wait_type: WaitType, conditions: Sequence[Condition], *, ticket: str | None = None
+    tick: Tick, row: TaskRow, wait_type: DeferredWaitType, conditions: Sequence[Condition], *, ticket: str | None = None
 ) -> None:
     """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume an earlier wait."""
     ticket = ticket or new_token(tick.config.rng)
@@ -97,14 +97,14 @@ def start_wait(
         "path_s": path_s,
         "owner": row.owner,
     }
-    if wait_type is WaitType.AWAITS and row.wait_state.last_await is not None:
+    if wait_type is DeferredWaitType.AWAITS and row.wait_state.last_await is not None:
         fields["at"] = row.wait_state.last_await.started_at.isoformat()
     tick.update_wait_state(row, ticket=ticket)
     message = describe_conditions(conditions)
     tick.transition(
-        row, Transition.DEFER, wait_type=wait_type, cause=None, message=message, due_at=None, instance_id=None
+        row, TaskTransition.DEFER, wait_type=wait_type, cause=None, message=message, due_at=None, instance_id=None
     )
-    tick.add_inbox_item(InboxItemType.WAIT, format_wait_name(row.ref, wait_type), dump_json(fields))
+    tick.add_inbox_item(EventProcessorInboxType.WAIT, format_wait_name(row.ref, wait_type), dump_json(fields))
 
 
 def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> bool:
@@ -124,11 +124,11 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
     )
     last, digest = row.wait_state.last_await, compute_short_digest(dump_conditions(conditions))
     if last is None or last.digest != digest:
-        tick.update_wait_state(row, last_await=AwaitRecord(digest, tick.now))
+        tick.update_wait_state(row, last_await=LastAwaitRecord(digest, tick.now))
     elif last.is_met:
         tick.update_wait_state(row, conditions_met=True)
         return True
-    start_wait(tick, row, WaitType.AWAITS, conditions)
+    start_wait(tick, row, DeferredWaitType.AWAITS, conditions)
     if row.parent is not None:  # A waiting item occupies no slot, and the conditions of later items may already be met.
         tick.state.maps.mark_pending(TaskRef(row.run, row.parent))
         tick.state.schedule_poll(tick.now)
@@ -168,7 +168,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     try:
         body, key = _compute_cache_key(tick, row, unresolved_spec)
     except TaskFailedError as error:
-        tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return False
     if body.get("inputs") and cache["key"] == "auto" and state.inputs_digest is None:
         tick.update_wait_state(row, cache_attempt={"digest": body["inputs"], "fast": cache["inputs"] == "fast"})
@@ -192,7 +192,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
         cache_hit=None,
         released_ticket=None,
     )
-    start_wait(tick, row, WaitType.CACHE, [condition], ticket=state.released_ticket)
+    start_wait(tick, row, DeferredWaitType.CACHE, [condition], ticket=state.released_ticket)
     return False
 
 
@@ -226,7 +226,7 @@ def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, A
     without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
     body = resolve_spec(without_token, results, eval_budget=tick.cost.new_evaluation_budget())
     callers = _list_callers(tick, row.run) if unresolved_spec["data"]["cache"]["scope"] == "task" else []
-    budget = RenderBudget(eval_budget=tick.cost.new_evaluation_budget())
+    budget = TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget())
     return body, compute_cache_key(
         unresolved_spec,
         body,
@@ -288,5 +288,5 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
 
 def repeat_attempt(tick: Tick, row: TaskRow, message: str) -> None:
     """End a task's attempt without counting it against the task's retries, and schedule another attempt."""
-    tick.record_attempt(row, Transition.REPEAT, None, message)
-    tick.schedule_attempt(row, Transition.REPEAT, tick.now)
+    tick.record_attempt(row, TaskTransition.REPEAT, None, message)
+    tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now)

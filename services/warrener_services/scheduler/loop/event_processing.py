@@ -16,7 +16,7 @@ from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Store
 from warrener.external.base import validate_output
 from warrener.messages.base import decode, encode
-from warrener.messages.control import WakeupMessage
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.sensors import (
     MAX_SENSOR_CHECKS,
     SENSOR_CHECK_TIMEOUT_S,
@@ -24,8 +24,8 @@ from warrener.messages.sensors import (
     SensorCheckResponse,
     SensorResult,
 )
+from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import request_reply
-from warrener.runtime.supervision import run_with_restarts
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.events.conditions.base import SensorRequest
@@ -86,10 +86,21 @@ class EventProcessorLoop:
             self._has_wakeups.clear()
             shards = sorted(self._processor.shards_to_wake)
             self._processor.shards_to_wake.clear()
-            body, name = encode(WakeupMessage(shards=shards, event_processor=True)), new_token(self._config.rng)
+            body, name = (
+                encode(SchedulerWakeupMessage(shards=shards, event_processor=True)),
+                new_token(self._config.rng),
+            )
             with suppress(BrokerUnavailableError):
                 await self._broker.publish(
-                    Message(CONTROL_EXCHANGE, "wake", WakeupMessage.KIND, body, name, durable=False, mandatory=False)
+                    Message(
+                        CONTROL_EXCHANGE,
+                        "wake",
+                        SchedulerWakeupMessage.KIND,
+                        body,
+                        name,
+                        durable=False,
+                        mandatory=False,
+                    )
                 )
 
     def _send_sensor_checks(self, tasks: asyncio.TaskGroup) -> None:

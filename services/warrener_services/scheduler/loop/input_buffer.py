@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from warrener.broker.base import MAX_PRIORITY, Delivery, Subscription
+from warrener.broker.base import MAX_PRIORITY, BrokerDelivery, QueueSubscription
 
 _RECEIVE_BATCH_SIZE = 1_000
 _MAX_BATCH_BYTES = 8 * 1024 * 1024
@@ -34,16 +34,16 @@ MAX_ROUND_MESSAGES = 200
 class _BufferedDelivery(NamedTuple):
     minus_priority: int
     number: int
-    delivery: Delivery
+    delivery: BrokerDelivery
 
 
-class InputBuffer:
+class IncomingMessageBuffer:
     """A priority queue of the messages from one subscription, bounded by the subscription's prefetch count.
 
     The caller must run `run` in a task. `wakeup` is set whenever messages arrive.
     """
 
-    def __init__(self, subscription: Subscription, wakeup: asyncio.Event) -> None:
+    def __init__(self, subscription: QueueSubscription, wakeup: asyncio.Event) -> None:
         self._subscription, self._wakeup = subscription, wakeup
         self._waiting: list[_BufferedDelivery] = []
         self._numbers = itertools.count()
@@ -66,28 +66,28 @@ class InputBuffer:
             self.add(await self._subscription.receive(_RECEIVE_BATCH_SIZE))
             self._wakeup.set()
 
-    def take_batch(self, limit: int, small_bytes: int = 0) -> list[Delivery]:
+    def take_batch(self, limit: int, small_bytes: int = 0) -> list[BrokerDelivery]:
         """Remove and return up to `limit` messages, or fewer if they are large. The caller must acknowledge them.
 
         Beyond `limit`, more messages are added as long as the batch is smaller than `small_bytes`.
         """
-        picked: list[Delivery] = []
+        picked: list[BrokerDelivery] = []
         size_bytes = 0
         while self._waiting and size_bytes < (_MAX_BATCH_BYTES if len(picked) < limit else small_bytes):
             picked.append(heapq.heappop(self._waiting).delivery)
             size_bytes += len(picked[-1].body)
         return picked
 
-    def add(self, deliveries: Iterable[Delivery]) -> None:
+    def add(self, deliveries: Iterable[BrokerDelivery]) -> None:
         """Add new or postponed messages behind the other messages of the same priority."""
         for delivery in deliveries:
             heapq.heappush(self._waiting, _BufferedDelivery(-delivery.priority, next(self._numbers), delivery))
 
-    async def ack(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[BrokerDelivery]) -> None:
         await self._subscription.ack(deliveries)
 
 
-class BatchSizer:
+class MessageBatchSizer:
     """Decides how many broker messages each round of the tick loop takes. A round is one tick and its commit.
 
     Large rounds cost less per message, but an urgent submission must wait for the rounds in progress. Rounds therefore
@@ -121,7 +121,7 @@ class BatchSizer:
         """
         return waiting >= in_progress and now_s >= self._urgent_until_s
 
-    def record_batch(self, submissions: Iterable[Delivery], now_s: float) -> None:
+    def record_batch(self, submissions: Iterable[BrokerDelivery], now_s: float) -> None:
         """Keep the ticks small for a while if any of these run submissions has the highest priority."""
         if any(delivery.priority == MAX_PRIORITY for delivery in submissions):
             self._urgent_until_s = now_s + _URGENT_PERIOD_S

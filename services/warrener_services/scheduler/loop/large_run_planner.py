@@ -15,7 +15,7 @@ from warrener.core.clock import Clock
 from warrener.core.ids import RunId
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningRunner
-from warrener_services.scheduler.state.runs import ChunkedExpansion
+from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.tick.alerts import build_run_quarantined_alert
 
 log = structlog.get_logger(__name__)
@@ -47,7 +47,7 @@ class LargeRunPlanner:
             if expansion is not None:
                 await self._plan_run(run, expansion)
 
-    async def _plan_run(self, run: RunId, expansion: ChunkedExpansion) -> None:
+    async def _plan_run(self, run: RunId, expansion: ChunkedRunExpansion) -> None:
         """Plan a large run, and hand its chunks to the ticks until the last one is written or the run is cancelled."""
         state, has_chunks = self._engine.state, False
         try:
@@ -68,7 +68,7 @@ class LargeRunPlanner:
         elif state.runs.expansions.get(run) is expansion:
             del state.runs.expansions[run]
 
-    async def _wait_for_capacity(self, run: RunId, expansion: ChunkedExpansion, max_chunks: int) -> bool:
+    async def _wait_for_capacity(self, run: RunId, expansion: ChunkedRunExpansion, max_chunks: int) -> bool:
         """Wait until fewer than `max_chunks` chunks are buffered.
 
         Returns:

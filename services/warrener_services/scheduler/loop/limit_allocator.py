@@ -37,7 +37,7 @@ from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage, subtrac
 from warrener.scheduling.limits import LimitAllocation, compute_limit_share, find_limit_entry, get_limit_maximum
 from warrener.scheduling.retries import MAX_DURATION
 from warrener_services.scheduler.engine import SchedulerEngine
-from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnTokens, LimitAllocations, get_shard_leaders
+from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, LimitAllocations, get_shard_leaders
 
 _REBALANCE_INTERVAL_S = 1.0
 """How often schedulers that share limits check whether to grow or shrink their allocations."""
@@ -116,7 +116,7 @@ class LimitAllocator:
         return any(size > cap for cap, size in found.values())
 
 
-def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dict[str, DrawnTokens]:
+def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dict[str, DrawnRateTokens]:
     """Return unused rate tokens to their buckets, and draw new ones for the waiting tasks.
 
     Returns:
@@ -125,7 +125,7 @@ def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dic
     wanted = limits.get_wanted_tokens(now)
     unspent = {name: limits.tokens.pop(name) for name in wanted if name in limits.tokens}
     tx.limits.lock()
-    stored, buckets, drawn = tx.limits.get_buckets(wanted), list[TokenBucketRow](), dict[str, DrawnTokens]()
+    stored, buckets, drawn = tx.limits.get_buckets(wanted), list[TokenBucketRow](), dict[str, DrawnRateTokens]()
     for name, tasks in wanted.items():
         if (rate := find_limit_entry(name, limits.rates)) is not None:
             _, tokens, at, _ = stored.get(name) or TokenBucketRow(name, rate.burst, now, now)
@@ -136,7 +136,7 @@ def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dic
             full_in = interval * min(rate.burst - tokens + count, MAX_DURATION / interval)
             buckets.append(TokenBucketRow(name, tokens - count, max(now, min(at, now + TOKEN_TTL)), now + full_in))
             if tasks:
-                drawn[name] = DrawnTokens(count, now, now + interval * max(0.0, 1 - tokens + count))
+                drawn[name] = DrawnRateTokens(count, now, now + interval * max(0.0, 1 - tokens + count))
     tx.limits.save_buckets(buckets)
     return drawn
 

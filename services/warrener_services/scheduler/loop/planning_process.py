@@ -25,7 +25,7 @@ class PlanningAbortedError(Exception):
     """Planning stopped before all chunks were produced."""
 
 
-class PlanningJob(Protocol):
+class RunPlanningJob(Protocol):
     """A piece of planning work that runs outside the ticks. It must be picklable."""
 
     def plan(self, tx: Transaction) -> Iterable[ExpansionChunk]:
@@ -33,7 +33,7 @@ class PlanningJob(Protocol):
         ...
 
 
-PlanningRunner = Callable[[PlanningJob], AbstractAsyncContextManager[AsyncIterator[ExpansionChunk]]]
+PlanningRunner = Callable[[RunPlanningJob], AbstractAsyncContextManager[AsyncIterator[ExpansionChunk]]]
 """Runs a planning job and yields its chunks as they become ready. Raises `PlanningAbortedError` if the job fails."""
 
 
@@ -41,7 +41,7 @@ def create_inline_runner(store: Store) -> PlanningRunner:
     """Return a runner that plans in this process, which blocks the ticks in the meantime."""
 
     @asynccontextmanager
-    async def run_job(job: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
+    async def run_job(job: RunPlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
         try:
             chunks = await store.read(job.plan)
         except (UnavailableError, FencedError):
@@ -57,7 +57,7 @@ def create_subprocess_runner(store_url: str) -> PlanningRunner:
     """Return a runner that starts a subprocess for each job."""
 
     @asynccontextmanager
-    async def run_job(job: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
+    async def run_job(job: RunPlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
         pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(sys.executable, "-c", _SUBPROCESS_CODE, stdin=pipe, stdout=pipe)
         assert process.stdin is not None
@@ -106,7 +106,7 @@ def main() -> None:
     sys.stdout.buffer.write(bytes(_LENGTH_BYTES))
 
 
-async def _run_job(store_url: str, job: PlanningJob) -> Iterable[ExpansionChunk]:
+async def _run_job(store_url: str, job: RunPlanningJob) -> Iterable[ExpansionChunk]:
     async with open_store(store_url) as store:
         # Use `apply`, as a tick does. PostgreSQL would abort an ordinary transaction that is idle for this long between
         # statements.

@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 import structlog
 from pydantic import ValidationError
 
-from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration
+from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.config.dynamic import apply_overrides
 from warrener.config.settings import SchedulerSettings
@@ -209,7 +209,7 @@ async def serve_run_end_requests(
     After an error, a request goes unanswered, and the worker repeats it at its next cleanup.
     """
 
-    async def handle(deliveries: Sequence[Delivery]) -> None:
+    async def handle(deliveries: Sequence[BrokerDelivery]) -> None:
         for request in decode_deliveries(deliveries, RunCompletionRequest):
             await _answer_run_end_request(request, broker, store, clock, config)
 

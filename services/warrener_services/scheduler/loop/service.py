@@ -19,7 +19,7 @@ from datetime import timedelta
 
 import structlog
 
-from warrener.broker.base import Broker, Delivery, Message, QueueDeclaration, Subscription
+from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
 from warrener.broker.topology import (
     CLAIM_HEADER,
     CONTROL_EXCHANGE,
@@ -41,7 +41,7 @@ from warrener.core.errors import (
 )
 from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, MessageChanges
+from warrener.db.changes import BrokerMessageChanges, ChangeSet
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.db.rows.workers import WORKER_TABLE_SHARD
 from warrener.messages.base import encode
@@ -53,7 +53,7 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
 from warrener_services.scheduler.loop.crash_points import crash_point
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
-from warrener_services.scheduler.loop.input_buffer import InputBuffer
+from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner
 from warrener_services.scheduler.loop.limit_allocator import LimitAllocator
 from warrener_services.scheduler.loop.planning_process import PlanningRunner, create_inline_runner
@@ -186,7 +186,7 @@ class SchedulerService:
             submissions = await self._subscribe_with_retry([SUBMISSIONS_QUEUE], prefetch=SUBMISSIONS_PREFETCH)
             stack.push_async_callback(submissions.close)
             tasks = await stack.enter_async_context(asyncio.TaskGroup())
-            buffers = InputBuffer(reports, wakeup), InputBuffer(submissions, wakeup)
+            buffers = IncomingMessageBuffer(reports, wakeup), IncomingMessageBuffer(submissions, wakeup)
             planner = LargeRunPlanner(self._engine, self._planning_runner, self._clock, wakeup.set)
             allocator = LimitAllocator(self._engine, self._store, epochs, wakeup.set)
             coroutines = (
@@ -211,8 +211,8 @@ class SchedulerService:
 
     async def _run_ticks(
         self,
-        reports: InputBuffer,
-        submissions: InputBuffer,
+        reports: IncomingMessageBuffer,
+        submissions: IncomingMessageBuffer,
         planner: LargeRunPlanner,
         allocator: LimitAllocator,
         wakeup: asyncio.Event,
@@ -245,7 +245,7 @@ class SchedulerService:
             log.warning("timed out waiting for broker confirmations, outbox messages will be resent")
         crash_point("scheduler.releasing-shards")
         sent = publisher.take_confirmed(force=True)
-        await self._store.apply(lambda _: (None, ChangeSet(messages=MessageChanges(sent_ids=sent))))
+        await self._store.apply(lambda _: (None, ChangeSet(messages=BrokerMessageChanges(sent_ids=sent))))
         log.info("rebalancing shards")
 
     async def _wait_for_shards(self) -> dict[int, int]:
@@ -266,7 +266,7 @@ class SchedulerService:
             await self._report_clock_skew(adjustment)
         return epochs
 
-    async def _subscribe_with_retry(self, queues: Sequence[QueueDeclaration], *, prefetch: int) -> Subscription:
+    async def _subscribe_with_retry(self, queues: Sequence[QueueDeclaration], *, prefetch: int) -> QueueSubscription:
         """Subscribe to the queues, retrying while the broker is unavailable, unless the shards need rebalancing."""
         backoff, has_logged = Backoff(self._config.rng), False
         while True:
@@ -312,7 +312,7 @@ class SchedulerService:
         epochs = dict(self._leases.epochs)
 
         def work(tx: Transaction) -> Sequence[Message]:
-            tx.write(ChangeSet(messages=MessageChanges(sent_ids=sent)))
+            tx.write(ChangeSet(messages=BrokerMessageChanges(sent_ids=sent)))
             return tx.messages.list_unsent(epochs, OUTBOX_BATCH_SIZE)
 
         return await self._store.transact(work)
@@ -343,7 +343,7 @@ class SchedulerService:
         queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "demand")
         peers = self._engine.state.peers
 
-        async def handle(deliveries: Sequence[Delivery]) -> None:
+        async def handle(deliveries: Sequence[BrokerDelivery]) -> None:
             for demand in decode_deliveries(deliveries, SchedulerDemand):
                 peers.record_demand(demand, self._clock.now())
 

@@ -27,7 +27,7 @@ import structlog
 from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.errors import FencedError
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.shards import SchedulerRow, ShardRow
+from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener.scheduling.fleet.rendezvous import get_assigned_shards
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
 
@@ -37,14 +37,14 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class _ShardSnapshot:
+class _ShardLeaseSnapshot:
     """All shard rows, the shards whose lease has expired (`silent`), and the shards assigned to us (`wanted`)."""
 
-    rows: Sequence[ShardRow]
+    rows: Sequence[ShardLeaseRow]
     silent: frozenset[int]
     wanted: frozenset[int]
 
-    def is_free(self, row: ShardRow) -> bool:
+    def is_free(self, row: ShardLeaseRow) -> bool:
         return row.shard in self.wanted and (row.leader is None or row.shard in self.silent)
 
 
@@ -86,7 +86,7 @@ class ShardLeaseManager:
             self.epochs = await self._store.transact(lambda tx: self._swap_shards(tx, spare, free))
         return self.epochs
 
-    def _swap_shards(self, tx: Transaction, spare: Mapping[int, int], free: Sequence[ShardRow]) -> dict[int, int]:
+    def _swap_shards(self, tx: Transaction, spare: Mapping[int, int], free: Sequence[ShardLeaseRow]) -> dict[int, int]:
         tx.shards.release(spare)
         taken = tx.shards.acquire(free, self._name) if free else {}
         inherit_allocations(tx, self._name, taken)
@@ -125,7 +125,7 @@ class ShardLeaseManager:
 
         await self._store.transact(leave)
 
-    async def _poll(self) -> _ShardSnapshot:
+    async def _poll(self) -> _ShardLeaseSnapshot:
         loop = asyncio.get_running_loop()
         requested_s = loop.time()
         rows, schedulers = await self._store.transact(self._send_heartbeat)
@@ -140,9 +140,9 @@ class ShardLeaseManager:
             await self._store.transact(lambda tx: tx.schedulers.delete_stale(dead))
         self._update_peers(frozenset(heartbeats) - expired)
         wanted = get_assigned_shards(self._name, self.others | {self._name}, len(rows))
-        return _ShardSnapshot(rows, frozenset(silent), wanted)
+        return _ShardLeaseSnapshot(rows, frozenset(silent), wanted)
 
-    def _send_heartbeat(self, tx: Transaction) -> tuple[Sequence[ShardRow], Sequence[SchedulerRow]]:
+    def _send_heartbeat(self, tx: Transaction) -> tuple[Sequence[ShardLeaseRow], Sequence[SchedulerHeartbeatRow]]:
         schedulers = tx.schedulers.list_all()
         if self.epochs:
             self._check_unique_name(schedulers)
@@ -150,7 +150,7 @@ class ShardLeaseManager:
         tx.schedulers.record_heartbeat(self._name, self._instance_id)
         return tx.shards.list_all(), schedulers
 
-    def _check_unique_name(self, schedulers: Sequence[SchedulerRow]) -> None:
+    def _check_unique_name(self, schedulers: Sequence[SchedulerHeartbeatRow]) -> None:
         for row in schedulers:
             if row.name == self._name and row.instance_id != self._instance_id:
                 raise FencedError(

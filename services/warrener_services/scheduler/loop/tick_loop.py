@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 import structlog
 
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.core.clock import Clock
 from warrener.core.errors import (
     DependentWriteError,
@@ -31,10 +31,10 @@ from warrener.core.errors import (
 from warrener.core.ids import RunId
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet
-from warrener_services.scheduler.engine import SchedulerEngine, TickEffects
-from warrener_services.scheduler.handlers.deliveries import HINT_KINDS, split_reports
+from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
+from warrener_services.scheduler.handlers.message_decoding import HINT_KINDS, split_reports
 from warrener_services.scheduler.loop.crash_points import crash_point
-from warrener_services.scheduler.loop.input_buffer import BatchSizer, InputBuffer
+from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer, MessageBatchSizer
 from warrener_services.scheduler.loop.publisher import OutboxPublisher
 
 log = structlog.get_logger(__name__)
@@ -48,20 +48,20 @@ _ROUND_TIMEOUT_S = 90.0
 
 
 @dataclass(frozen=True, slots=True)
-class _Round:
+class _InFlightTick:
     """A tick that is being computed or committed, with its messages.
 
     `computed` is set when the tick has been computed, after which the next one may start.
     """
 
-    arrived: list[Delivery]
-    submissions: list[Delivery]
+    arrived: list[BrokerDelivery]
+    submissions: list[BrokerDelivery]
     computed: asyncio.Event
     task: asyncio.Task[None]
     started_s: float
 
     @property
-    def deliveries(self) -> list[Delivery]:
+    def deliveries(self) -> list[BrokerDelivery]:
         return [*self.arrived, *self.submissions]
 
 
@@ -78,8 +78,8 @@ class TickLoop:
         clock: Clock,
         publisher: OutboxPublisher,
         *,
-        reports: InputBuffer,
-        submissions: InputBuffer,
+        reports: IncomingMessageBuffer,
+        submissions: IncomingMessageBuffer,
         wakeup: asyncio.Event,
         load: Callable[[], Awaitable[object]],
         plan_large_run: Callable[[RunId], object],
@@ -97,8 +97,8 @@ class TickLoop:
         self._plan_large_run = plan_large_run
         self._request_rebalance = request_rebalance
         self._signal_events = signal_events
-        self._batch_sizer = BatchSizer()
-        self._in_progress: deque[_Round] = deque()
+        self._batch_sizer = MessageBatchSizer()
+        self._in_progress: deque[_InFlightTick] = deque()
         self._postponed: set[int] = set()  # The `id()` of each submission that a tick has postponed.
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -156,7 +156,7 @@ class TickLoop:
         computed = asyncio.Event()
         task = asyncio.create_task(self._run_round(arrived, submissions, computed))
         task.add_done_callback(lambda _: self._on_round_done(computed))
-        self._in_progress.append(_Round(arrived, submissions, computed, task, now_s))
+        self._in_progress.append(_InFlightTick(arrived, submissions, computed, task, now_s))
         await computed.wait()
 
     def _should_overlap(self, now_s: float) -> bool:
@@ -169,7 +169,9 @@ class TickLoop:
         computed.set()
         self._wakeup.set()
 
-    async def _run_round(self, arrived: list[Delivery], submissions: list[Delivery], computed: asyncio.Event) -> None:
+    async def _run_round(
+        self, arrived: list[BrokerDelivery], submissions: list[BrokerDelivery], computed: asyncio.Event
+    ) -> None:
         started_s = asyncio.get_running_loop().time()
         if any(current.task.done() and not _has_succeeded(current.task) for current in self._in_progress):
             # The in-memory state has changes that were never committed.
@@ -178,14 +180,14 @@ class TickLoop:
         self._batch_sizer.adapt(submissions=len(submissions), seconds=asyncio.get_running_loop().time() - started_s)
         await self._ack(arrived, submissions)
 
-    async def _ack(self, arrived: list[Delivery], submissions: list[Delivery]) -> None:
+    async def _ack(self, arrived: list[BrokerDelivery], submissions: list[BrokerDelivery]) -> None:
         if arrived or submissions:
             crash_point("scheduler.before-ack")
             await self._reports.ack(arrived)
             await self._submissions.ack(self._filter_handled(submissions))
             crash_point("scheduler.after-ack")
 
-    def _filter_handled(self, submissions: list[Delivery]) -> list[Delivery]:
+    def _filter_handled(self, submissions: list[BrokerDelivery]) -> list[BrokerDelivery]:
         """Return the submissions that were handled, and put the postponed ones back in the buffer."""
         postponed = [delivery for delivery in submissions if id(delivery) in self._postponed]
         if not postponed:
@@ -196,12 +198,12 @@ class TickLoop:
         return handled
 
     async def _tick(
-        self, deliveries: Sequence[Delivery], computed: asyncio.Event | None = None, *, poll: bool = True
+        self, deliveries: Sequence[BrokerDelivery], computed: asyncio.Event | None = None, *, poll: bool = True
     ) -> None:
         sent, now = self._publisher.take_confirmed(), self._clock.now()
         crash_point("scheduler.before-commit")
 
-        def work(tx: Transaction) -> tuple[TickEffects, ChangeSet]:
+        def work(tx: Transaction) -> tuple[PostCommitActions, ChangeSet]:
             done = self._engine.tick(tx, deliveries, sent, now, poll=poll)
             if computed is not None and _is_on_event_loop():
                 computed.set()  # If the store runs ticks in its own thread, rounds never overlap.
@@ -226,7 +228,7 @@ class TickLoop:
 
     # ── Error handling ───────────────────────────────────────────────────────────────────────────────────────
 
-    async def _finish(self, current: _Round) -> None:
+    async def _finish(self, current: _InFlightTick) -> None:
         """Wait until a tick is committed and its messages are acknowledged.
 
         If it failed, also wait for the tick that was computed on top of it, and handle the messages of both again.
@@ -246,7 +248,7 @@ class TickLoop:
                     await self._handle(other.deliveries)
                     await self._ack(other.arrived, other.submissions)
 
-    async def _handle(self, deliveries: Sequence[Delivery]) -> None:
+    async def _handle(self, deliveries: Sequence[BrokerDelivery]) -> None:
         try:
             await self._tick(deliveries)
         except (UnavailableError, FencedError):
@@ -254,7 +256,7 @@ class TickLoop:
         except Exception as error:  # noqa: BLE001 - logged or raised by _handle_failed
             await self._handle_failed(error, deliveries)
 
-    async def _handle_failed(self, error: Exception, deliveries: Sequence[Delivery]) -> None:
+    async def _handle_failed(self, error: Exception, deliveries: Sequence[BrokerDelivery]) -> None:
         """Recover from a failed tick by quarantining each row that makes it fail, or by isolating the bad message."""
         # Another scheduler may have accepted a run with the same key concurrently. A retry finds that run.
         retries = _MAX_ROUND_RETRIES if isinstance(error, StoreRejectedError) else 0
@@ -290,7 +292,7 @@ class TickLoop:
             log.error("cannot process database row", row=str(culprit), exc_info=error)
         return culprit is not None
 
-    async def _handle_individually(self, delivery: Delivery) -> None:
+    async def _handle_individually(self, delivery: BrokerDelivery) -> None:
         """Try to handle one message up to three times, and then dead-letter it.
 
         A message that is safe to lose, such as a heartbeat, is instead dropped after its first failure.
@@ -309,7 +311,7 @@ class TickLoop:
         effects = await self._store.apply(lambda tx: self._engine.dead_letter(tx, delivery, reason, now))
         self._publisher.publish(effects.reliable_messages, effects.best_effort_messages)
 
-    async def _try_message(self, delivery: Delivery) -> str:
+    async def _try_message(self, delivery: BrokerDelivery) -> str:
         """Handle a message in its own tick, and return the error message, or an empty string on success."""
         try:
             await self._tick([delivery], poll=False)

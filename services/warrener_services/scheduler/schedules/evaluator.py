@@ -15,29 +15,33 @@ from warrener.core.timezones import format_timestamp, get_timezone
 from warrener.db.rows.schedules import (
     SCHEDULE_ORIGIN,
     BackfillRow,
-    DeploymentRow,
-    OccurrenceRow,
+    ScheduleOccurrenceRow,
     ScheduleRow,
+    WorkflowDeploymentRow,
     new_occurrence,
 )
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.timetables.cron import SearchDirection
-from warrener.scheduling.timetables.schedule import EPSILON, MAX_WAITING_OCCURRENCES, OccurrenceReason, Schedule
+from warrener.scheduling.timetables.schedule import EPSILON, MAX_WAITING_OCCURRENCES, OccurrenceSkipReason, Schedule
 from warrener.workflow.spec.schedule import load_schedule, try_load_schedule
 from warrener_services.scheduler.lifecycle.admission import cancel_superseded_runs, check_quota
-from warrener_services.scheduler.schedules.occurrences import MAX_PER_SCHEDULE, RECHECK_INTERVAL, OccurrenceBatch
+from warrener_services.scheduler.schedules.occurrences import (
+    MAX_PER_SCHEDULE,
+    RECHECK_INTERVAL,
+    ScheduleOccurrenceBatch,
+)
 
 
 class ScheduleEvaluator:
     """Performs one evaluation of a schedule during a tick."""
 
-    def __init__(self, batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedule) -> None:
+    def __init__(self, batch: ScheduleOccurrenceBatch, row: ScheduleRow, schedule: Schedule) -> None:
         self._batch, self._row, self._schedule = batch, row, schedule
         self._tick, self._now = batch.tick, batch.tick.now
         self._active_runs = batch.slots.get_holders(row.name, SCHEDULE_ORIGIN)
         self._unread_count = row.waiting
         """The number of waiting occurrences that are not loaded yet. They are older than those in `_waiting`."""
-        self._waiting: list[OccurrenceRow] = []
+        self._waiting: list[ScheduleOccurrenceRow] = []
         self._newest_first = schedule.order == "newest_first"
 
     def evaluate(self) -> datetime | None:
@@ -119,37 +123,37 @@ class ScheduleEvaluator:
             reason = excluded or schedule.classify_lateness(row.name, logical_time, self._now)
             if reason is None:
                 self._enqueue(self._build_occurrence(logical_time))
-            elif reason is OccurrenceReason.CAUGHT_UP:
+            elif reason is OccurrenceSkipReason.CAUGHT_UP:
                 self._enqueue(self._build_occurrence(logical_time)._replace(reason=reason))
             else:
                 self._batch.skip(self._build_occurrence(logical_time), reason)
             row.cursor, remaining = logical_time, remaining - 1
 
-    def _enqueue(self, occurrence: OccurrenceRow) -> None:
+    def _enqueue(self, occurrence: ScheduleOccurrenceRow) -> None:
         """Queue an occurrence, skip it, or let it replace earlier ones, according to `overlap`."""
         overlap, ahead = self._schedule.overlap, self._queued_count
-        keeps_all = occurrence.reason is OccurrenceReason.CAUGHT_UP and self._schedule.misfire == "all"
+        keeps_all = occurrence.reason is OccurrenceSkipReason.CAUGHT_UP and self._schedule.misfire == "all"
         if overlap == "skip" and (self._active_runs or ahead) and not keeps_all:
             blocker = (
                 f"run {self._active_runs[0]} is still active"
                 if self._active_runs
                 else "an earlier occurrence is still waiting"
             )
-            self._batch.skip(occurrence, OccurrenceReason.OVERLAP, blocker)
+            self._batch.skip(occurrence, OccurrenceSkipReason.OVERLAP, blocker)
         elif overlap in ("replace_waiting", "cancel_running") and not keeps_all:
             self._supersede(occurrence)
         elif ahead >= MAX_WAITING_OCCURRENCES:
-            self._batch.skip(occurrence, OccurrenceReason.QUEUE_FULL)
+            self._batch.skip(occurrence, OccurrenceSkipReason.QUEUE_FULL)
             self._alert_lagging(
                 f"is skipping occurrences: {MAX_WAITING_OCCURRENCES:,} are already waiting, which is the maximum"
             )
         else:
             self._waiting.append(self._batch.save(occurrence))
 
-    def _supersede(self, occurrence: OccurrenceRow) -> None:
+    def _supersede(self, occurrence: ScheduleOccurrenceRow) -> None:
         by = f"by the occurrence at {format_timestamp(occurrence.logical_time)}"
         for old in (*self._read_waiting(MAX_WAITING_OCCURRENCES), *self._waiting):
-            self._batch.skip(old, OccurrenceReason.SUPERSEDED, by)
+            self._batch.skip(old, OccurrenceSkipReason.SUPERSEDED, by)
         self._unread_count, self._waiting = 0, [self._batch.save(occurrence)]
         if self._schedule.overlap == "cancel_running":
             active = self._tick.runs.read_many({*self._active_runs})
@@ -173,7 +177,7 @@ class ScheduleEvaluator:
             self._start(stored.pop(0) if is_stored else self._waiting.pop(-1 if self._newest_first else 0))
         return None
 
-    def _read_waiting(self, limit: int) -> list[OccurrenceRow]:
+    def _read_waiting(self, limit: int) -> list[ScheduleOccurrenceRow]:
         occurrences = self._tick.tx.occurrences
         found = (
             [*occurrences.list_waiting(self._row.name, limit, newest_first=self._newest_first)]
@@ -183,21 +187,21 @@ class ScheduleEvaluator:
         self._unread_count = len(found) if len(found) < limit else max(self._unread_count, limit)
         return found
 
-    def _start(self, occurrence: OccurrenceRow) -> None:
+    def _start(self, occurrence: ScheduleOccurrenceRow) -> None:
         row, logical_time = self._row, occurrence.logical_time
         if (
             row.backfilled_until is not None
             and logical_time <= row.backfilled_until
             and self._batch.filter_with_runs(row.name, [logical_time])
         ):
-            self._batch.skip(occurrence, OccurrenceReason.EXISTS, "a backfill has already run it")
+            self._batch.skip(occurrence, OccurrenceSkipReason.EXISTS, "a backfill has already run it")
         elif (decided := self._batch.start(occurrence, row.deployed, self._schedule)).run is None:
             self._alert_lagging(f"is skipping occurrences: {decided.detail or ''}")
         elif row.is_lagging and self._is_keeping_up():
             row.is_lagging = False
             self._tick.alert(_build_alert(row.deployed, "has caught up", resolved=True))
 
-    def _build_occurrence(self, logical_time: datetime) -> OccurrenceRow:
+    def _build_occurrence(self, logical_time: datetime) -> ScheduleOccurrenceRow:
         return new_occurrence(self._row.deployed, logical_time, self._schedule.zone, self._now)
 
     def _alert_lagging(self, message: str) -> None:
@@ -206,10 +210,10 @@ class ScheduleEvaluator:
             self._tick.alert(_build_alert(self._row.deployed, message))
 
 
-def close_removed_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> None:
+def close_removed_schedule(batch: ScheduleOccurrenceBatch, row: ScheduleRow) -> None:
     """Skip the waiting occurrences of a workflow whose schedule was removed."""
     for occurrence in batch.tick.tx.occurrences.list_waiting(row.name, MAX_WAITING_OCCURRENCES) if row.waiting else ():
-        batch.skip(occurrence, OccurrenceReason.CHANGED, "its schedule was removed")
+        batch.skip(occurrence, OccurrenceSkipReason.CHANGED, "its schedule was removed")
     if _find_superseded_time(row):
         previous = _load_previous_schedule(batch, row)
         _skip_superseded_times(batch, row, previous.zone if previous else get_timezone("UTC"))
@@ -223,24 +227,24 @@ def _find_superseded_time(row: ScheduleRow) -> datetime | None:
     return row.next_at if row.next_at is not None and row.cursor < row.next_at <= row.deployed.since else None
 
 
-def _skip_superseded_times(batch: OccurrenceBatch, row: ScheduleRow, zone: ZoneInfo) -> None:
+def _skip_superseded_times(batch: ScheduleOccurrenceBatch, row: ScheduleRow, zone: ZoneInfo) -> None:
     """Record a single skipped occurrence for all unprocessed times of the old timetable."""
     if (logical_time := _find_superseded_time(row)) is not None:
         occurrence = new_occurrence(row.deployed, logical_time, zone, batch.tick.now)
         batch.skip(
             occurrence,
-            OccurrenceReason.CHANGED,
+            OccurrenceSkipReason.CHANGED,
             f"also applies to all later occurrences until {format_timestamp(row.deployed.since)}",
         )
         row.cursor = logical_time
 
 
-def _load_previous_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> Schedule | None:
+def _load_previous_schedule(batch: ScheduleOccurrenceBatch, row: ScheduleRow) -> Schedule | None:
     """Return the schedule version that was in effect at the cursor, or None if it is corrupt."""
     return try_load_schedule(batch.tick.tx.schedules.get_rule_at(row.name, row.cursor))
 
 
-def _build_alert(deployed: DeploymentRow, message: str, *, resolved: bool = False) -> Alert:
+def _build_alert(deployed: WorkflowDeploymentRow, message: str, *, resolved: bool = False) -> Alert:
     return Alert(
         AlertKind.SCHEDULE_LAGGING,
         deployed.schedule,
@@ -255,7 +259,7 @@ def _build_alert(deployed: DeploymentRow, message: str, *, resolved: bool = Fals
 _MAX_VERSIONS = 100
 
 
-def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
+def advance_backfill(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
     """Start a backfill's next runs or finish the backfill, and return when to check it again."""
     now, slots = batch.tick.now, batch.slots
     if backfill.desired_state == "cancelled":
@@ -274,7 +278,7 @@ def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: Backfil
         if logical_time in excluded:
             # Record nothing with `only_failed`, or a wait on a time window would treat a time without a run as skipped.
             if not backfill.only_failed:
-                batch.skip(occurrence, OccurrenceReason.EXISTS)
+                batch.skip(occurrence, OccurrenceSkipReason.EXISTS)
             backfill.existing += 1
         elif batch.must_wait(backfill.deployed):
             return now
@@ -299,7 +303,7 @@ def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: Backfil
     return None
 
 
-def _list_next_times(batch: OccurrenceBatch, backfill: BackfillRow, schedule: Schedule) -> list[datetime]:
+def _list_next_times(batch: ScheduleOccurrenceBatch, backfill: BackfillRow, schedule: Schedule) -> list[datetime]:
     """Return a backfill's next logical times. With `only_failed`, times from earlier schedule versions are included."""
     timetable = schedule.timetable.with_bounds(backfill.begins_at, backfill.ends_at)
     is_backwards, cursor = backfill.newest_first, backfill.cursor
@@ -319,7 +323,9 @@ def _list_next_times(batch: OccurrenceBatch, backfill: BackfillRow, schedule: Sc
     return sorted(times, reverse=is_backwards)[:MAX_PER_SCHEDULE]
 
 
-def _get_schedule_at(batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedule, logical_time: datetime) -> Schedule:
+def _get_schedule_at(
+    batch: ScheduleOccurrenceBatch, row: ScheduleRow, schedule: Schedule, logical_time: datetime
+) -> Schedule:
     """Return the schedule with the timetable version that contains a logical time, which may be an earlier version.
 
     The template values `previous` and `next` are then correct for a backfilled run.
@@ -335,7 +341,7 @@ def _get_schedule_at(batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedul
     return replace(schedule, timetable=earlier.timetable, zone=earlier.zone)
 
 
-def _find_excluded_times(batch: OccurrenceBatch, backfill: BackfillRow, times: list[datetime]) -> set[datetime]:
+def _find_excluded_times(batch: ScheduleOccurrenceBatch, backfill: BackfillRow, times: list[datetime]) -> set[datetime]:
     if backfill.only_failed:
         return {*times} - batch.filter_failed(backfill.deployed.schedule, times)
     return set() if backfill.force else batch.filter_with_runs(backfill.deployed.schedule, times)

@@ -16,20 +16,20 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import (
     BACKFILL_CLASS,
     BackfillRow,
-    DeploymentRow,
-    OccurrenceRow,
-    OccurrenceState,
+    ScheduleOccurrenceRow,
+    ScheduleOccurrenceState,
     ScheduleRow,
+    WorkflowDeploymentRow,
     get_schedule_shard,
 )
 from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.timetables.schedule import OccurrenceReason, Schedule
+from warrener.scheduling.timetables.schedule import OccurrenceSkipReason, Schedule
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import SubmissionPlanner
+from warrener.workflow.planning.run_admission import SubmissionPlanner
 from warrener.workflow.spec.schedule import render_schedule_params
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
-from warrener_services.scheduler.lifecycle.admission import OriginSlots
+from warrener_services.scheduler.lifecycle.admission import RunSlotsByOrigin
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
 MAX_PER_SCHEDULE = 100
@@ -41,18 +41,18 @@ _MAX_OCCURRENCES = 1_000
 _MAX_DETAIL_LENGTH = 500
 
 
-class OccurrenceBatch:
+class ScheduleOccurrenceBatch:
     """The occurrences that one tick records for a set of schedules."""
 
     def __init__(self, tick: Tick, rows: Collection[ScheduleRow]) -> None:
         self.tick, self._initial_planning_cost = tick, tick.cost.planning
-        self.occurrences: dict[tuple[str, datetime, str], OccurrenceRow] = {}
+        self.occurrences: dict[tuple[str, datetime, str], ScheduleOccurrenceRow] = {}
         self._unread = {
             row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_be_due(row, tick)
         }
         self._definitions: dict[str, str] = {}
         self._last_started: str | None = None
-        self.slots = OriginSlots(tick, [row.name for row in rows])
+        self.slots = RunSlotsByOrigin(tick, [row.name for row in rows])
 
     @property
     def is_full(self) -> bool:
@@ -65,7 +65,7 @@ class OccurrenceBatch:
             or self.tick.cost.planning - self._initial_planning_cost >= MAX_PLANNING_COST
         )
 
-    def must_wait(self, deployed: DeploymentRow) -> bool:
+    def must_wait(self, deployed: WorkflowDeploymentRow) -> bool:
         """Return whether a schedule's next run must wait for a later tick. The CPU budget always allows one run."""
         return self.is_full or (self._last_started == deployed.schedule and not self.tick.cpu.allows(deployed))
 
@@ -79,36 +79,40 @@ class OccurrenceBatch:
         """Return the logical times whose runs have all finished, and whose last run failed or was cancelled."""
         return self.tick.tx.occurrences.filter_failed(schedule, times) - self._get_started_times(schedule)
 
-    def save(self, occurrence: OccurrenceRow) -> OccurrenceRow:
+    def save(self, occurrence: ScheduleOccurrenceRow) -> ScheduleOccurrenceRow:
         """Save an occurrence when this tick commits."""
         self.occurrences[occurrence.schedule, occurrence.logical_time, occurrence.origin] = occurrence
         return occurrence
 
-    def skip(self, occurrence: OccurrenceRow, reason: OccurrenceReason, detail: str | None = None) -> OccurrenceRow:
+    def skip(
+        self, occurrence: ScheduleOccurrenceRow, reason: OccurrenceSkipReason, detail: str | None = None
+    ) -> ScheduleOccurrenceRow:
         """Record that an occurrence is skipped and gets no run."""
         return self.save(
-            occurrence._replace(state=OccurrenceState.SKIPPED, reason=reason, detail=detail, at=self.tick.now)
+            occurrence._replace(state=ScheduleOccurrenceState.SKIPPED, reason=reason, detail=detail, at=self.tick.now)
         )
 
     def start(
         self,
-        occurrence: OccurrenceRow,
-        deployed: DeploymentRow,
+        occurrence: ScheduleOccurrenceRow,
+        deployed: WorkflowDeploymentRow,
         schedule: Schedule,
         backfill: BackfillRow | None = None,
-    ) -> OccurrenceRow:
+    ) -> ScheduleOccurrenceRow:
         """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `refused`."""
         text, self._last_started = self._get_definition(deployed), deployed.schedule
         try:
             run = self._build_run(occurrence, deployed, schedule, WorkflowDefinition.load_stored(text), backfill)
         except InvalidWorkflowError as error:
             return self.skip(
-                occurrence, OccurrenceReason.REFUSED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
+                occurrence, OccurrenceSkipReason.REFUSED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
             )
         accept_generated_run(self.tick, run, text)
         self.slots.assign_slot(run)
         return self.save(
-            occurrence._replace(state=OccurrenceState.STARTED, run=run.id, version=deployed.version, at=self.tick.now)
+            occurrence._replace(
+                state=ScheduleOccurrenceState.STARTED, run=run.id, version=deployed.version, at=self.tick.now
+            )
         )
 
     def _get_started_times(self, schedule: str) -> set[datetime]:
@@ -120,8 +124,8 @@ class OccurrenceBatch:
 
     def _build_run(
         self,
-        occurrence: OccurrenceRow,
-        deployed: DeploymentRow,
+        occurrence: ScheduleOccurrenceRow,
+        deployed: WorkflowDeploymentRow,
         schedule: Schedule,
         definition: WorkflowDefinition,
         backfill: BackfillRow | None,
@@ -129,7 +133,7 @@ class OccurrenceBatch:
         tick = self.tick
         config = self.tick.config
         planner = SubmissionPlanner(definition, len(self.tick.runs.new))
-        work = EvaluationBudget()
+        work = TemplateCostBudget()
         try:
             params = render_schedule_params(schedule, occurrence.logical_time, work)
             task_class = None if backfill is None else backfill.task_class or BACKFILL_CLASS
@@ -155,7 +159,7 @@ class OccurrenceBatch:
         )
         return run
 
-    def _get_definition(self, deployed: DeploymentRow) -> str:
+    def _get_definition(self, deployed: WorkflowDeploymentRow) -> str:
         """Return a deployed workflow's definition.
 
         The first call loads the short definitions and the run times of all schedules that may be due, to save queries.

@@ -17,15 +17,15 @@ from operator import attrgetter
 
 from warrener.core.ids import get_creation_key
 from warrener.core.run_states import RunState
-from warrener.db.rows.commands import RunCommand
+from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleRow, get_schedule_shard
 from warrener.workflow.spec.schedule import load_schedule
-from warrener_services.scheduler.handlers.commands import handle_command
+from warrener_services.scheduler.handlers.run_commands import handle_command
 from warrener_services.scheduler.handlers.submissions import format_expiry_reason
 from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, advance_backfill, close_removed_schedule
-from warrener_services.scheduler.schedules.occurrences import OccurrenceBatch
-from warrener_services.scheduler.state.schedules import LOOKAHEAD
+from warrener_services.scheduler.schedules.occurrences import ScheduleOccurrenceBatch
+from warrener_services.scheduler.state.schedule_poll_timer import LOOKAHEAD
 from warrener_services.scheduler.tick.tick import Tick
 
 _SCHEDULE_BATCH_SIZE = 500
@@ -65,7 +65,7 @@ def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
 
 def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
     """Evaluate schedules, and return the names of those that must wait for the next tick."""
-    batch, postponed = OccurrenceBatch(tick, rows), set()
+    batch, postponed = ScheduleOccurrenceBatch(tick, rows), set()
     backfills = defaultdict(list)
     for backfill in tick.tx.schedules.list_open_backfills([row.name for row in rows]):
         backfills[backfill.deployed.schedule].append(backfill)
@@ -83,7 +83,7 @@ def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
     return postponed
 
 
-def _evaluate_schedule(batch: OccurrenceBatch, row: ScheduleRow, backfills: Sequence[BackfillRow]) -> None:
+def _evaluate_schedule(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfills: Sequence[BackfillRow]) -> None:
     tick, moments = batch.tick, []
     if tick.state.quarantine.holds(tick.current_row, tick.now):
         row.due_at = tick.state.quarantine.get_end(tick.current_row)

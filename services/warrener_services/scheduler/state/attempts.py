@@ -12,16 +12,16 @@ from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import LEASED_STATES, TaskState
-from warrener.db.rows.diagnostics import StaleReportRow
-from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.db.rows.logs_and_messages import StaleReportRow
+from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener.messages.reports import AttemptReport, ReportBatch
-from warrener.messages.usage import ProgressSnapshot
-from warrener.scheduling.credit import smooth_rate
+from warrener.messages.usage_and_progress import ProgressSnapshot
+from warrener.scheduling.dispatch_credit import smooth_rate
 from warrener.scheduling.ordering import QueueTimeAssigner
-from warrener.scheduling.placement.capacity import Vacancy
+from warrener.scheduling.placement.greedy_placement import ExpectedWorkerVacancy
 from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.state.run_times import ExpectedEndTracker
+from warrener_services.scheduler.state.run_times import TaskEndTimeTracker
 
 MAX_STALE_REPORTS = 20
 """The maximum number of stale reports stored per task."""
@@ -36,7 +36,7 @@ class WorkerReservation(NamedTuple):
 
     task: TaskRef
     worker: str
-    vacancy: Vacancy
+    vacancy: ExpectedWorkerVacancy
     at: datetime
 
 
@@ -51,7 +51,7 @@ class TaskQueueLoad:
     finished: int = 0
     typical_s: float = 0.0
     """The recent mean run time. Unlike `mean_s`, it is already accurate after the first few tasks."""
-    expected_ends: ExpectedEndTracker = field(default_factory=ExpectedEndTracker)
+    expected_ends: TaskEndTimeTracker = field(default_factory=TaskEndTimeTracker)
     arrivals: QueueTimeAssigner = field(default_factory=QueueTimeAssigner)
     classes: Counter[str] = field(default_factory=Counter)
     """The number of in-flight slots of each task class."""
@@ -78,7 +78,7 @@ class TaskQueueLoad:
 
 
 @dataclass(slots=True)
-class Attempts:
+class InFlightAttempts:
     """The in-flight attempts, and the slots and resources that they use.
 
     `queue_loads`, `used_slots`, `resources` and `affinity_tasks` are totals over `in_flight`, which only `add` and
@@ -105,7 +105,7 @@ class Attempts:
     rates_updated_at: datetime | None = None
     _stale_report_counts: Counter[TaskRef] = field(default_factory=Counter)
 
-    def load(self, rows: Iterable[TaskRow], previous: Attempts, config: SchedulerConfig, now: datetime) -> None:
+    def load(self, rows: Iterable[TaskRow], previous: InFlightAttempts, config: SchedulerConfig, now: datetime) -> None:
         """Add the stored attempts, each with a fresh lease or dispatch timeout.
 
         Workers may have had no reply for a while, and their reports may still be in the broker queue. `previous` holds
@@ -122,14 +122,14 @@ class Attempts:
             else:
                 self.leases[row.ref] = config.get_dispatch_due_time(now, is_shared=row.worker is None)
 
-    def clamp_due_times(self, config: SchedulerConfig, now: datetime) -> list[TaskChange]:
+    def clamp_due_times(self, config: SchedulerConfig, now: datetime) -> list[ConditionalTaskUpdate]:
         """Cap the due times that a scheduler with a fast clock has set too far ahead, and return the changes."""
         changes = []
         for row in self.in_flight.values():
             latest = self.leases.get(row.ref, now + config.dispatch_timeout)
             if row.due_at is not None and row.due_at > latest + MAX_CLOCK_SKEW:
                 row.due_at = latest
-                changes.append(TaskChange(row, row.state, row.attempt))
+                changes.append(ConditionalTaskUpdate(row, row.state, row.attempt))
         return changes
 
     def get(self, task: TaskRef, attempt: int) -> TaskRow | None:

@@ -7,9 +7,9 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from warrener.core.ids import InstanceId, TaskRef
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
-from warrener.db.changes import WorkerChanges
+from warrener.db.changes import WorkerFailureChanges
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
@@ -23,7 +23,7 @@ ISOLATE_AFTER_SILENCES = 5
 
 
 @dataclass(slots=True)
-class Crashes:
+class WorkerCrashesByTask:
     """The worker crashes and missed heartbeats that each unfinished task may have caused.
 
     Crashes are stored in the database, but missed heartbeats (`silences`) are not.
@@ -41,12 +41,12 @@ class Crashes:
         for crash in tx.workers.list_crashes(shards):
             self._add(crash)
 
-    def record(self, crash: WorkerCrashRow, changes: WorkerChanges) -> None:
+    def record(self, crash: WorkerCrashRow, changes: WorkerFailureChanges) -> None:
         """Record and save a new crash."""
         self._add(crash)
         changes.crashes.append(crash)
 
-    def revive(self, instance_id: InstanceId, changes: WorkerChanges) -> None:
+    def revive(self, instance_id: InstanceId, changes: WorkerFailureChanges) -> None:
         """Delete the crashes recorded for a worker process, because it sent another heartbeat and so did not crash."""
         if instance_id not in self.instances:
             return

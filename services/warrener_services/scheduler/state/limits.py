@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from warrener.core.ids import TaskRef
 from warrener.db.base import Transaction
-from warrener.db.changes import LimitChanges
-from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, subtract_holds
+from warrener.db.changes import LimitUsageChanges
+from warrener.db.rows.limits import LimitHoldRow, RetainedLimitUnitsRow, subtract_holds
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import (
     KEEP_FOR_ATTEMPT,
@@ -20,7 +20,7 @@ from warrener.scheduling.limits import (
     QUOTA_PREFIX,
     LimitAllocation,
     LimitUse,
-    StartRate,
+    StartRateLimit,
     find_limit_entry,
     get_limit_maximum,
     parse_limit_uses,
@@ -51,7 +51,7 @@ class LimitDemand(NamedTuple):
         return self.is_heavy or sum(use.units for use in self.uses) > 1
 
 
-class _OverdueQueue(NamedTuple):
+class _StarvedReadyQueue(NamedTuple):
     """A ready queue whose tasks have been overtaken for too long while waiting for a concurrency limit.
 
     Other tasks with at most its `priority` must leave `units` of that limit free.
@@ -63,7 +63,7 @@ class _OverdueQueue(NamedTuple):
 
 
 @dataclass(slots=True)
-class DrawnTokens:
+class DrawnRateTokens:
     """Tokens that a scheduler drew from a rate limit's bucket at time `at`. The next token is due at `next_at`."""
 
     remaining: int
@@ -78,16 +78,16 @@ class LimitAllocations:
     maximums: Mapping[str, int] = field(default_factory=dict)
     """The configured maximum of each limit, including wildcard limits, less the units that users hold manually.
     """
-    rates: Mapping[str, StartRate | None] = field(default_factory=dict)
+    rates: Mapping[str, StartRateLimit | None] = field(default_factory=dict)
     polled_at: datetime | None = None
     caps: dict[str, int] = field(default_factory=dict)
     """How much of each limit this scheduler's attempts may use."""
     used: Counter[str] = field(default_factory=Counter)
-    tokens: dict[str, DrawnTokens] = field(default_factory=dict)
+    tokens: dict[str, DrawnRateTokens] = field(default_factory=dict)
     retained: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
     """For each task, the amount of each limit that it retains across attempts."""
     demands: dict[SchedulingKey, LimitDemand] = field(default_factory=dict)
-    overdue: dict[str, _OverdueQueue] = field(default_factory=dict)
+    overdue: dict[str, _StarvedReadyQueue] = field(default_factory=dict)
     last_acquired_at: dict[str, datetime] = field(default_factory=dict)
     """When a task last acquired each limit that other tasks are waiting for."""
     relaxed_conditions: deque[BlockCondition] = field(default_factory=deque)
@@ -144,7 +144,7 @@ class LimitAllocations:
         self.relaxed_conditions.extend(grown)
         return bool(grown)
 
-    def add_tokens(self, drawn: Mapping[str, DrawnTokens]) -> bool:
+    def add_tokens(self, drawn: Mapping[str, DrawnRateTokens]) -> bool:
         """Store the rate limit tokens just drawn from the database, and return whether there is at least one."""
         self.tokens.update(drawn)
         self.relaxed_conditions.extend((BLOCKED_BY_RATE, name) for name, entry in drawn.items() if entry.remaining)
@@ -156,20 +156,20 @@ class LimitAllocations:
             if keep == KEEP_FOR_ATTEMPT:
                 self._add_usage(name, units * attempts)
 
-    def retain(self, limit: RetainedLimitRow) -> None:
+    def retain(self, limit: RetainedLimitUnitsRow) -> None:
         self.retained.setdefault(TaskRef(limit.run, limit.n), {})[limit.name] = limit.units
         self._add_usage(limit.name, limit.units)
 
-    def acquire(self, row: TaskRow, ready_queue: SchedulingKey, now: datetime, changes: LimitChanges) -> None:
+    def acquire(self, row: TaskRow, ready_queue: SchedulingKey, now: datetime, changes: LimitUsageChanges) -> None:
         """Spend the rate tokens of a task that is being dispatched, and take the limits it keeps across attempts."""
         self.record_start(row, ready_queue, now)
         for use in self.list_needed(row):
             if use.keep != KEEP_FOR_ATTEMPT:
-                limit = RetainedLimitRow(row.run, row.n, use.name, use.units, row.shard, now)
+                limit = RetainedLimitUnitsRow(row.run, row.n, use.name, use.units, row.shard, now)
                 self.retain(limit)
                 changes.retained.append(limit)
 
-    def release(self, finished: Iterable[TaskRow], changes: LimitChanges) -> None:
+    def release(self, finished: Iterable[TaskRow], changes: LimitUsageChanges) -> None:
         """Release the limit units finished tasks kept across their attempts, unless the tasks have been reopened."""
         for row in finished if self.retained else ():
             if row.finished_at is not None:
@@ -235,7 +235,7 @@ class LimitAllocations:
     def record_start(self, row: TaskRow, ready_queue: SchedulingKey, now: datetime) -> None:
         """Spend a task's rate tokens, and reset the waiting time of its ready queue."""
         for name in self._list_rate_limits(row):
-            self.tokens.get(name, DrawnTokens(0, now, now)).remaining -= 1
+            self.tokens.get(name, DrawnRateTokens(0, now, now)).remaining -= 1
         self.demands.pop(ready_queue, None)
         for name, _, _ in parse_limit_uses(row.limits) if self.demands or self.overdue else ():
             self.last_acquired_at[name] = now
@@ -264,7 +264,7 @@ class LimitAllocations:
         for ready_queue, demand in nsmallest(_MAX_OVERDUE, old, key=lambda entry: (-entry[1].priority, entry[1].since)):
             if all(use.name not in self.overdue for use in demand.uses) and has_worker(ready_queue):
                 self.overdue |= {
-                    name: _OverdueQueue(ready_queue, units, demand.priority) for name, units, _ in demand.uses
+                    name: _StarvedReadyQueue(ready_queue, units, demand.priority) for name, units, _ in demand.uses
                 }
 
     def _is_overtaken(self, demand: LimitDemand) -> bool:

@@ -9,7 +9,7 @@ from typing import Any
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.db.base import Transaction
-from warrener.db.rows.maps import MapRow
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.maps import MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
@@ -35,7 +35,7 @@ class ActiveMap:
     `items` is the loaded part of its item list, starting at index `items_offset`.
     """
 
-    row: MapRow
+    row: MapTaskRow
     policy: MapPolicy = field(default_factory=MapPolicy)
     template: MapItemTemplate | None = None
     """Loaded from the database when the next items are started."""

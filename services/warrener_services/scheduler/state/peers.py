@@ -17,7 +17,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.task_queues import TaskQueue
 from warrener.messages.control import QueueDemand, SchedulerDemand
-from warrener.scheduling.credit import ReserveAllocation, divide_slots, weight_demands
+from warrener.scheduling.dispatch_credit import UnreservedSlotShare, divide_slots, weight_demands
 
 PUBLISH_INTERVAL = timedelta(milliseconds=500)
 MIN_PUBLISH_INTERVAL = timedelta(milliseconds=200)
@@ -102,7 +102,9 @@ class PeerSchedulers:
             return slots
         return self._compute_shares(task_queue, slots, own, now, weight)[self.name]
 
-    def get_reserve_allocations(self, task_queue: TaskQueue, slots: int, now: datetime) -> dict[str, ReserveAllocation]:
+    def get_reserve_allocations(
+        self, task_queue: TaskQueue, slots: int, now: datetime
+    ) -> dict[str, UnreservedSlotShare]:
         """Return each scheduler's share and use of the slots of a task queue that are not reserved for a task class.
 
         Only published demands are used, so that all schedulers compute the same result.
@@ -111,9 +113,9 @@ class PeerSchedulers:
         queue_demands = self.get_queue_demands(task_queue, now) | {self.name: own}
         assigned = self._compute_shares(task_queue, slots, own.total, now, own.weight)
         return {
-            name: ReserveAllocation(assigned[name], queue_demand.unreserved_in_flight)
+            name: UnreservedSlotShare(assigned[name], queue_demand.unreserved_in_flight)
             if queue_demand.idle_since is None
-            else ReserveAllocation(assigned[name], 0, queue_demand.idle_since.timestamp(), queue_demand.next_slots)
+            else UnreservedSlotShare(assigned[name], 0, queue_demand.idle_since.timestamp(), queue_demand.next_slots)
             for name, queue_demand in queue_demands.items()
         }
 

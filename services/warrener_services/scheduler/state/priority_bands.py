@@ -1,8 +1,8 @@
 """The data structures that keep ready tasks in scheduling order.
 
-A `ReadyWindow` holds the first tasks of a ready queue in memory, while the rest stay in the database. Memory use is
-therefore bounded, however many tasks are ready. When a window grows too large, it *spills*: it drops its last rows and
-remembers the sort key at which it was cut. When it runs low, it is refilled from the database in the same order.
+A `InMemoryReadyTasks` holds the first tasks of a ready queue in memory, while the rest stay in the database. Memory use
+is therefore bounded, however many tasks are ready. When a window grows too large, it *spills*: it drops its last rows
+and remembers the sort key at which it was cut. When it runs low, it is refilled from the database in the same order.
 
 A `PriorityBand` orders ready queues by priority level, then by fair-share tag, then by the sort key of their first
 task. Each operation is logarithmic in the number of queues, however they are divided among owners.
@@ -28,7 +28,7 @@ WINDOW_CAPACITY = 2_000
 _WindowEntry = tuple[TaskSortKey, int, TaskRow]
 
 
-class ReadyWindow:
+class InMemoryReadyTasks:
     """The first tasks of a ready queue, kept in memory in scheduling order."""
 
     def __init__(self, capacity: int = WINDOW_CAPACITY, *, spilled: bool = False) -> None:
@@ -215,7 +215,7 @@ class ReadyQueue:
 
     key: SchedulingKey
     share_key: str
-    window: ReadyWindow
+    window: InMemoryReadyTasks
     band: PriorityBand | None = None
     woken_from: PriorityBand | None = None
     """The band of blocked queues that this queue was in before it was woken.

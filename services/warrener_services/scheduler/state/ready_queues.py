@@ -17,9 +17,9 @@ from itertools import chain, islice
 from warrener.core.ids import TaskRef
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
-from warrener.db.changes import LimitChanges
+from warrener.db.changes import LimitUsageChanges
 from warrener.db.rows.alerts import AlertFilter
-from warrener.db.rows.limits import ShareUsageRow
+from warrener.db.rows.limits import FairShareUsageRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
@@ -29,10 +29,10 @@ from warrener_services.scheduler.state.peers import PeerSchedulers
 from warrener_services.scheduler.state.priority_bands import (
     WINDOW_CAPACITY,
     FairShareClock,
+    InMemoryReadyTasks,
     PriorityBand,
     QueueRank,
     ReadyQueue,
-    ReadyWindow,
 )
 from warrener_services.scheduler.state.run_times import MIN_RUN_TIME_S
 
@@ -85,7 +85,7 @@ class FairShareUsage:
     half_life_s: float = math.inf
     in_flight: dict[TaskRef, tuple[str, float]] = field(default_factory=dict)
     unsaved: dict[tuple[TaskQueue, str], float] = field(default_factory=lambda: defaultdict(float))
-    known: dict[tuple[TaskQueue, str, str], ShareUsageRow] = field(default_factory=dict)
+    known: dict[tuple[TaskQueue, str, str], FairShareUsageRow] = field(default_factory=dict)
     saved_at: datetime | None = None
     decayed_at: datetime | None = None
 
@@ -109,10 +109,10 @@ class FairShareUsage:
             self.unsaved[row.task_queue, key] += slot_s
             self._charge(row.task_queue, key, slot_s)
 
-    def take_unsaved(self, scheduler: str, now: datetime) -> list[ShareUsageRow]:
+    def take_unsaved(self, scheduler: str, now: datetime) -> list[FairShareUsageRow]:
         """Return this scheduler's usage rows that have changed, and mark them as saved."""
         rows = [
-            ShareUsageRow(
+            FairShareUsageRow(
                 task_queue,
                 key,
                 scheduler,
@@ -125,7 +125,7 @@ class FairShareUsage:
         self.unsaved.clear()
         return rows
 
-    def merge_peer_usage(self, rows: Iterable[ShareUsageRow]) -> None:
+    def merge_peer_usage(self, rows: Iterable[FairShareUsageRow]) -> None:
         """Add the usage that other schedulers have recorded since their rows were last read."""
         for row in rows:
             if slot_s := row.slot_s - self._get_decayed_s(row[:3], row.at):
@@ -213,7 +213,9 @@ class ReadyQueues:
         keys = {self.shared_by, *(dedication.partition("=")[0] for dedication in dedications)}
         self.partition_keys = frozenset(keys & {"owner", "project"})
 
-    def sync_share_usage(self, tx: Transaction, peers: PeerSchedulers, now: datetime, changes: LimitChanges) -> None:
+    def sync_share_usage(
+        self, tx: Transaction, peers: PeerSchedulers, now: datetime, changes: LimitUsageChanges
+    ) -> None:
         """Save this scheduler's fair-share usage, merge in that of the others, and let all usage decay.
 
         A new scheduler treats the stored usage as its baseline, so all waiting owners start out equal.
@@ -230,7 +232,7 @@ class ReadyQueues:
             usage.apply_decay(now)
             self._sort_again(self.shared_by)
 
-    def edit_window(self, key: SchedulingKey, *, spilled: bool = False) -> ReadyWindow:
+    def edit_window(self, key: SchedulingKey, *, spilled: bool = False) -> InMemoryReadyTasks:
         """Return the in-memory tasks of a ready queue for modification, and create the queue if necessary.
 
         Set `spilled` if a newly created queue may already have rows in the database.
@@ -340,7 +342,7 @@ class ReadyQueues:
 
     def _create_queue(self, key: SchedulingKey, *, spilled: bool) -> ReadyQueue:
         capacity = _TOTAL_WINDOW_ROWS // (len(self._all) + 1)
-        window = ReadyWindow(min(max(capacity, _MIN_WINDOW_ROWS), WINDOW_CAPACITY), spilled=spilled)
+        window = InMemoryReadyTasks(min(max(capacity, _MIN_WINDOW_ROWS), WINDOW_CAPACITY), spilled=spilled)
         ready_queue = self._all[key] = ReadyQueue(key, self.get_share_key(key), window)
         group = self.groups[key.task_queue]
         if not group.keys[ready_queue.share_key]:
@@ -398,7 +400,7 @@ def get_block_condition(ready_queue: ReadyQueue) -> str:
 
 
 @dataclass(slots=True)
-class QueueAlerts:
+class TaskQueueAlertState:
     """The state of the alerts about task queues, which `dispatch/periodic_checks.py` raises and resolves."""
 
     unmatched: set[str] = field(default_factory=set)

@@ -19,10 +19,10 @@ from itertools import islice
 
 from warrener.core.ids import TaskRef
 from warrener.db.base import Transaction
-from warrener.db.rows.tasks import RunTimeRow, TaskRow
-from warrener.scheduling.credit import FREE_SOON_WINDOW
-from warrener.scheduling.graph import compute_upward_ranks
-from warrener.scheduling.placement.capacity import DEFAULT_SPREAD, estimate_p95_duration_s
+from warrener.db.rows.tasks import TaskDurationRow, TaskRow
+from warrener.scheduling.critical_paths import compute_upward_ranks
+from warrener.scheduling.dispatch_credit import FREE_SOON_WINDOW
+from warrener.scheduling.placement.greedy_placement import DEFAULT_SPREAD, estimate_p95_duration_s
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
 
 MIN_RUN_TIME_S = 0.01
@@ -52,7 +52,7 @@ class _RunTimeMean:
 
 
 @dataclass(slots=True)
-class _WorkflowMeans:
+class _WorkflowRunTimes:
     means: dict[str, _RunTimeMean] = field(default_factory=dict)
     version: int = 0
     """Incremented whenever an expected run time changes."""
@@ -75,7 +75,7 @@ class RunTimeHistory:
     """The mean run time of each task, by workflow name and task name."""
 
     def __init__(self) -> None:
-        self._workflows: dict[str, _WorkflowMeans] = {}  # Ordered from least to most recently used.
+        self._workflows: dict[str, _WorkflowRunTimes] = {}  # Ordered from least to most recently used.
         self._tasks = 0
         self._paths: dict[str, _CriticalPaths] = {}  # By definition digest.
         self._unsaved: dict[tuple[str, str], None] = {}
@@ -172,18 +172,18 @@ class RunTimeHistory:
         """Whether any mean has changed since it was saved."""
         return bool(self._unsaved)
 
-    def list_unsaved(self, limit: int, now: datetime) -> list[RunTimeRow]:
+    def list_unsaved(self, limit: int, now: datetime) -> list[TaskDurationRow]:
         """Return up to `limit` means that have changed since they were saved."""
         batch = ((*key, self.get_expected_s(*key)) for key in islice(self._unsaved, limit))
-        return [RunTimeRow(workflow, task, mean_s, now) for workflow, task, mean_s in batch if mean_s is not None]
+        return [TaskDurationRow(workflow, task, mean_s, now) for workflow, task, mean_s in batch if mean_s is not None]
 
-    def mark_saved(self, rows: list[RunTimeRow]) -> None:
+    def mark_saved(self, rows: list[TaskDurationRow]) -> None:
         """Record that these means were saved to the database."""
         for row in rows:
             self._unsaved.pop((row.workflow, row.task), None)
 
-    def _add_workflow(self, workflow: str) -> _WorkflowMeans:
-        known = self._workflows[workflow] = _WorkflowMeans()
+    def _add_workflow(self, workflow: str) -> _WorkflowRunTimes:
+        known = self._workflows[workflow] = _WorkflowRunTimes()
         return known
 
     def _evict(self) -> None:
@@ -199,7 +199,7 @@ class RunTimeHistory:
 _HEAP_SLACK = 1_000
 
 
-class ExpectedEndTracker:
+class TaskEndTimeTracker:
     """The expected end times of in-flight tasks. Tasks that finished early or are well overdue are ignored."""
 
     def __init__(self) -> None:

@@ -14,17 +14,17 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import RunId
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.commands import RunCommand
-from warrener.db.rows.maps import MapItemsRow
+from warrener.db.rows.map_tasks import MapItemChunkRow
+from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.messages.submissions import SubmissionResult
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.run_throttle import RunThrottle
-from warrener.workflow.planning.submission import RunQuotaTracker
+from warrener.workflow.planning.run_admission import RunQuotaTracker
 
 MAX_CACHED_RUNS = 2_000
 """The maximum number of run rows cached in memory."""
@@ -40,7 +40,7 @@ _RECHECK_INTERVAL = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True)
-class PlanChunk:
+class RunPlanChunk:
     """One chunk of a new large run: tasks, the edges to their successors, and map items.
 
     `total` is the number of tasks in the whole run.
@@ -49,19 +49,19 @@ class PlanChunk:
     total: int
     tasks: Sequence[TaskRow]
     needs: Sequence[DependencyEdge]
-    items: Sequence[MapItemsRow]
+    items: Sequence[MapItemChunkRow]
     is_last: bool
 
 
 @dataclass(frozen=True, slots=True)
-class RejectedPlan:
+class RejectedRunPlan:
     """The reason why a large run cannot be planned. Background planning returns it instead of the first chunk."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class ReopenChunk:
+class RunReopenChunk:
     """One chunk of the changes that reopen a finished run.
 
     In the last chunk, `run` is the run's new row, or None if the run stays finished.
@@ -72,11 +72,11 @@ class ReopenChunk:
     is_last: bool = False
 
 
-ExpansionChunk = PlanChunk | RejectedPlan | ReopenChunk
+ExpansionChunk = RunPlanChunk | RejectedRunPlan | RunReopenChunk
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class ChunkedExpansion:
+class ChunkedRunExpansion:
     """The buffered chunks of a run that is being written in chunks.
 
     `command` is the command that reopens a finished run, or None if the run is new.
@@ -86,7 +86,7 @@ class ChunkedExpansion:
     chunks: deque[ExpansionChunk] = field(default_factory=deque)
 
 
-class RunCursors:
+class RunTaskCursors:
     """Remembers, for each large run, at which task a cancel, pause or resume continues in the next tick."""
 
     def __init__(self) -> None:
@@ -114,7 +114,7 @@ class RunCursors:
 
 
 @dataclass(slots=True)
-class Runs:
+class UnfinishedRuns:
     """The unfinished runs of a scheduler's shards.
 
     `sites` and `paused` are complete, so that dispatching needs no run rows. The other fields are filled on demand.
@@ -128,8 +128,8 @@ class Runs:
     throttles: dict[RunId, RunThrottle] = field(default_factory=dict)
     affinity_anchors: dict[RunId, dict[Hashable, AttributeValue]] = field(default_factory=dict)
     """The attribute values that `together` has bound each run's tasks to."""
-    cursors: RunCursors = field(default_factory=RunCursors)
-    expansions: dict[RunId, ChunkedExpansion] = field(default_factory=dict)
+    cursors: RunTaskCursors = field(default_factory=RunTaskCursors)
+    expansions: dict[RunId, ChunkedRunExpansion] = field(default_factory=dict)
     """The runs that are being written in chunks because they are too large for one tick."""
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)

@@ -25,27 +25,27 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert
-from warrener.workflow.scheduling_policy import ActivePolicy, load_active_policy
-from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets
+from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.state.attempts import Attempts
-from warrener_services.scheduler.state.crashes import Crashes
-from warrener_services.scheduler.state.events import EventState
+from warrener_services.scheduler.state.attempts import InFlightAttempts
+from warrener_services.scheduler.state.corrupt_rows import CorruptRowQuarantine, find_row_fault
+from warrener_services.scheduler.state.crashes import WorkerCrashesByTask
+from warrener_services.scheduler.state.event_processor_view import EventProcessorView
 from warrener_services.scheduler.state.limits import LimitAllocations
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 from warrener_services.scheduler.state.maps import ActiveMaps
 from warrener_services.scheduler.state.peers import PeerSchedulers
-from warrener_services.scheduler.state.ready_queues import QueueAlerts, ReadyQueues
+from warrener_services.scheduler.state.ready_queues import ReadyQueues, TaskQueueAlertState
 from warrener_services.scheduler.state.run_times import RunTimeHistory
-from warrener_services.scheduler.state.runs import Runs
-from warrener_services.scheduler.state.schedules import ScheduleTimer
-from warrener_services.scheduler.state.validation import RowQuarantine, find_row_fault
+from warrener_services.scheduler.state.runs import UnfinishedRuns
+from warrener_services.scheduler.state.schedule_poll_timer import SchedulePollTimer
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
 
 @dataclass(slots=True)
-class CpuUsage:
+class SchedulerCpuUsage:
     """The owners and workflows that recently used much of the scheduler's CPU time, each with an expiry time.
 
     See `tick/cpu_budget.py`.
@@ -85,15 +85,15 @@ class SchedulerState:
     """When to poll the database next."""
 
     # These fields describe the shards, and start empty after a reload.
-    attempts: Attempts = field(default_factory=Attempts)
+    attempts: InFlightAttempts = field(default_factory=InFlightAttempts)
     ready_queues: ReadyQueues = field(default_factory=ReadyQueues)
-    runs: Runs = field(default_factory=Runs)
+    runs: UnfinishedRuns = field(default_factory=UnfinishedRuns)
     maps: ActiveMaps = field(default_factory=ActiveMaps)
     limits: LimitAllocations = field(default_factory=LimitAllocations)
-    crashes: Crashes = field(default_factory=Crashes)
-    events: EventState = field(default_factory=EventState)
-    schedules: ScheduleTimer = field(default_factory=ScheduleTimer)
-    targets: ActiveTargets = NO_ACTIVE_TARGETS
+    crashes: WorkerCrashesByTask = field(default_factory=WorkerCrashesByTask)
+    events: EventProcessorView = field(default_factory=EventProcessorView)
+    schedules: SchedulePollTimer = field(default_factory=SchedulePollTimer)
+    targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     """The targets file as of the last time that a run was planned."""
     has_new_dead_letters: bool = True
     """Whether dead letters were stored since the last poll. Initially True, because that is unknown."""
@@ -103,11 +103,11 @@ class SchedulerState:
     fleet: WorkerRegistry = field(default_factory=WorkerRegistry)
     peers: PeerSchedulers = field(default_factory=PeerSchedulers)
     history: RunTimeHistory = field(default_factory=RunTimeHistory)
-    quarantine: RowQuarantine = field(default_factory=RowQuarantine)
+    quarantine: CorruptRowQuarantine = field(default_factory=CorruptRowQuarantine)
     lost_queues: LostQueueTracker = field(default_factory=LostQueueTracker)
-    queue_alerts: QueueAlerts = field(default_factory=QueueAlerts)
-    cpu_usage: CpuUsage = field(default_factory=CpuUsage)
-    scheduling: ActivePolicy = field(default_factory=ActivePolicy)
+    queue_alerts: TaskQueueAlertState = field(default_factory=TaskQueueAlertState)
+    cpu_usage: SchedulerCpuUsage = field(default_factory=SchedulerCpuUsage)
+    scheduling: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
     ignored: Counter[str] = field(default_factory=Counter)
     """The number of ignored messages by reason, since they were last logged."""
 

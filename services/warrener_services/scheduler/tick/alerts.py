@@ -13,7 +13,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.rows.diagnostics import DeadLetterRow
+from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind

@@ -6,17 +6,17 @@ from dataclasses import dataclass, field
 
 from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef
 from warrener.db.changes import AttemptChanges
-from warrener.db.rows.diagnostics import LogChunkRow
-from warrener.db.rows.tasks import AttemptRow, UsageRow
+from warrener.db.rows.logs_and_messages import LogChunkRow
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow
 
 
 @dataclass(slots=True)
 class TickAttempts:
     """The facts about attempts that later steps of a tick need, and that the database does not have yet."""
 
-    retried: dict[TaskRef, AttemptRow] = field(default_factory=dict)
+    retried: dict[TaskRef, EndedAttemptRow] = field(default_factory=dict)
     """The attempts that failed in this tick and will be retried."""
-    usage: dict[AttemptRef, UsageRow] = field(default_factory=dict)
+    usage: dict[AttemptRef, AttemptUsageRow] = field(default_factory=dict)
     """The new resource usage and progress of attempts. Few attempts report any."""
     rendered_specs: dict[tuple[TaskRef, int], str] = field(default_factory=dict)
     """The specs rendered in this tick, by task and attempt number."""

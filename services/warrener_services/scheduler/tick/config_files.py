@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.kinds import TaskKind
-from warrener.core.validation import format_problems
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import format_problems
 from warrener.db.base import Transaction
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan

@@ -25,9 +25,9 @@ from typing import NamedTuple, Protocol
 
 from warrener.core.cpu_limit import LONG_S, MAX_STEP_S, CpuClock, CpuLimit
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.runs import RunExclusion
+from warrener.db.rows.runs import RunExclusionFilter
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.scheduler.state.scheduler_state import CpuUsage
+from warrener_services.scheduler.state.scheduler_state import SchedulerCpuUsage
 
 TIER_SHARE_S = 0.05
 """The CPU time available to one tier in one phase of a tick. A step that has already started may exceed it."""
@@ -40,7 +40,7 @@ _SEARCH_INTERVAL = timedelta(seconds=0.2)
 _MAX_EXCLUDED = 200
 
 
-class Chargeable(Protocol):
+class CpuChargeable(Protocol):
     """An object whose owner and workflow can be charged for a step, such as a run, a task or a deployed workflow."""
 
     @property
@@ -51,22 +51,22 @@ class Chargeable(Protocol):
     def project(self) -> str: ...
 
 
-class _Step(NamedTuple):
+class _CpuBudgetStep(NamedTuple):
     key: tuple[str, str]
     """The owner and the workflow name."""
     limit: CpuLimit
 
 
-class CpuBudget:
+class TickCpuBudget:
     """Measures and limits the CPU time each owner and workflow uses in one tick, so that none delays the others."""
 
-    def __init__(self, usage: CpuUsage, clock: CpuClock, now: datetime, changes: ChangeSet) -> None:
+    def __init__(self, usage: SchedulerCpuUsage, clock: CpuClock, now: datetime, changes: ChangeSet) -> None:
         self._usage, self._clock, self._now, self._changes = usage, clock, now, changes
         self._usage.expire(now)
         self._by_tier = [0.0, 0.0, 0.0]
         self._by_owner: dict[str, float] = defaultdict(float)
         self._by_workflow: dict[tuple[str, str], float] = defaultdict(float)
-        self._running: _Step | None = None
+        self._running: _CpuBudgetStep | None = None
         self.retry_at: datetime | None = None
         """When to retry the postponed work, or None if this tick has postponed nothing."""
 
@@ -74,7 +74,7 @@ class CpuBudget:
         """Start a new phase of the tick, in which each tier of owners and workflows gets a fresh share of CPU time."""
         self._by_tier = [0.0, 0.0, 0.0]
 
-    def get_tier(self, work: Chargeable) -> int:
+    def get_tier(self, work: CpuChargeable) -> int:
         """Return a tier from 0 to 2 for how much CPU time the owner and workflow of some work have recently used.
 
         The tier is 0 if the owner has used little, 1 if the owner has used much but this workflow has not, and
@@ -85,7 +85,7 @@ class CpuBudget:
             return 0
         return 2 if (owner, work.workflow) in self._usage.busy_workflows else 1
 
-    def allows(self, work: Chargeable) -> bool:
+    def allows(self, work: CpuChargeable) -> bool:
         """Return whether this tick has CPU time left for the owner and workflow of `work`. If not, set `retry_at`."""
         if (work.owner or "") in self._usage.paused_owners:
             self.retry_at = self.retry_at or self._now + _RETRY_PAUSED_AFTER
@@ -98,7 +98,7 @@ class CpuBudget:
         return False
 
     @contextmanager
-    def step(self, work: Chargeable) -> Iterator[None]:
+    def step(self, work: CpuChargeable) -> Iterator[None]:
         """Charge a block's CPU time to an owner and workflow, and interrupt template rendering at the CPU limit.
 
         These blocks can be nested.
@@ -108,7 +108,7 @@ class CpuBudget:
             yield
             return
         with CpuLimit(self._clock, MAX_STEP_S - self._by_workflow[key]) as limit:
-            self._running = _Step(key, limit)
+            self._running = _CpuBudgetStep(key, limit)
             try:
                 yield
             finally:
@@ -117,7 +117,7 @@ class CpuBudget:
                 if outer is not None:
                     outer.limit.exempt(used_s)
 
-    def get_exclusions(self, table: str) -> list[RunExclusion]:
+    def get_exclusions(self, table: str) -> list[RunExclusionFilter]:
         """Return query filters that skip the owners and workflows that have recently used much CPU time.
 
         They find other work that is queued behind such a backlog in `table`. The list is empty if no owner is busy, or
@@ -128,9 +128,12 @@ class CpuBudget:
             return []
         usage.next_search_at[table] = self._now + _SEARCH_INTERVAL
         owners, workflows = [*usage.busy_owners], [name for _, name in usage.busy_workflows]
-        return [RunExclusion(owners=owners[-_MAX_EXCLUDED:]), RunExclusion(workflows=workflows[-_MAX_EXCLUDED:])]
+        return [
+            RunExclusionFilter(owners=owners[-_MAX_EXCLUDED:]),
+            RunExclusionFilter(workflows=workflows[-_MAX_EXCLUDED:]),
+        ]
 
-    def _charge(self, work: Chargeable, used_s: float) -> None:
+    def _charge(self, work: CpuChargeable, used_s: float) -> None:
         usage, owner = self._usage, work.owner or ""
         self._by_tier[self.get_tier(work)] += used_s
         self._by_owner[owner] += used_s
@@ -148,7 +151,7 @@ class CpuBudget:
             self._changes.alerts.append((_build_alert(work, workflow_s), self._now))
 
 
-def _build_alert(work: Chargeable, used_s: float) -> Alert:
+def _build_alert(work: CpuChargeable, used_s: float) -> Alert:
     return Alert(
         AlertKind.CPU_LIMIT, f"{work.project}/{work.workflow}",
         f"The workflow {work.workflow} used {used_s:.1f} s of the scheduler's CPU time at once"

@@ -7,8 +7,8 @@ from collections import defaultdict
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.db.base import Transaction
-from warrener.db.changes import MapChanges
-from warrener.db.rows.maps import MapRow
+from warrener.db.changes import MapTaskChanges
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.map_items import parse_item_chunk
 
@@ -16,10 +16,10 @@ from warrener.workflow.planning.map_items import parse_item_chunk
 class TickMaps:
     """A tick's changes to maps, and the work on their items that the propagate phase still has to do."""
 
-    def __init__(self, tx: Transaction, changes: MapChanges) -> None:
+    def __init__(self, tx: Transaction, changes: MapTaskChanges) -> None:
         self._tx, self._changes = tx, changes
-        self.new: dict[TaskRef, MapRow] = {}
-        self.changed: dict[TaskRef, MapRow] = {}
+        self.new: dict[TaskRef, MapTaskRow] = {}
+        self.changed: dict[TaskRef, MapTaskRow] = {}
         self.opened: list[TaskRow] = []
         """The newly opened maps with successors, some of which may follow them item by item."""
         self.postponed: set[TaskRef] = set()
@@ -31,7 +31,7 @@ class TickMaps:
         self.following_items: dict[TaskRef, list[TaskRow]] = defaultdict(list)
         """For each unfinished map item, the items that this tick has created to follow it."""
 
-    def save(self, row: MapRow, *, is_new: bool = False) -> None:
+    def save(self, row: MapTaskRow, *, is_new: bool = False) -> None:
         """Mark a map's row to be saved when this tick commits."""
         if is_new:
             self.new[row.ref] = row
@@ -39,7 +39,7 @@ class TickMaps:
         elif row.ref not in self.new:
             self.changed[row.ref] = row
 
-    def get_changed(self, ref: TaskRef) -> MapRow | None:
+    def get_changed(self, ref: TaskRef) -> MapTaskRow | None:
         """Return a map's row if this tick has created or changed it, otherwise None."""
         return self.new.get(ref) or self.changed.get(ref)
 

@@ -22,21 +22,21 @@ from warrener.broker.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, REPORTS_
 from warrener.core.errors import FailureCause
 from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, get_run_shard, new_token
-from warrener.core.task_states import SkipReason, TaskState, Transition
+from warrener.core.task_states import SkipReason, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.base import MAX_REPLY_ITEMS, AttemptModel, MessageBody, encode
-from warrener.messages.control import WakeupMessage
+from warrener.messages.base import MAX_REPLY_ITEMS, AttemptMessagePart, MessageBody, encode
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import (
     ClaimGrant,
     ClaimRejection,
     LeaseExtension,
     ReportReceipt,
-    SchedulerReply,
-    SlotLimit,
-    StopCommand,
+    SchedulerReplyToWorker,
+    StopAttemptCommand,
+    WorkerSlotLimit,
 )
-from warrener.messages.events import EventBatch
+from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, SubmissionResult, SubmitReply
 from warrener_services.scheduler.config import SchedulerConfig
@@ -47,7 +47,7 @@ T = TypeVar("T")
 _REPLY_TTL = timedelta(seconds=60)
 _WAKE_TTL = timedelta(seconds=5)
 _EVENTS_PER_MESSAGE = 1_000
-EVENT_TRANSITIONS = (Transition.GRANT, Transition.RETRY, Transition.LOSE_CONTACT, Transition.DEFER)
+EVENT_TRANSITIONS = (TaskTransition.GRANT, TaskTransition.RETRY, TaskTransition.LOSE_CONTACT, TaskTransition.DEFER)
 """The task transitions that emit an event, in addition to those that finish a task."""
 _EVENT_CAUSES: Mapping[TaskState, frozenset[str]] = {
     **dict.fromkeys((TaskState.WAITING, TaskState.FAILED, TaskState.CANCELLED), frozenset(FailureCause)),
@@ -63,9 +63,9 @@ class _WorkerReplies:
     grants: list[ClaimGrant] = field(default_factory=list)
     refusals: list[ClaimRejection] = field(default_factory=list)
     receipts: list[ReportReceipt] = field(default_factory=list)
-    stops: list[StopCommand] = field(default_factory=list)
+    stops: list[StopAttemptCommand] = field(default_factory=list)
     extensions: list[LeaseExtension] = field(default_factory=list)
-    limit: SlotLimit | None = None
+    limit: WorkerSlotLimit | None = None
     proof: str | None = None
 
     @property
@@ -112,10 +112,10 @@ class TickOutbox:
     def stop(self, row: TaskRow, reason: str) -> None:
         """Tell the worker that holds a task's attempt, if any, to stop it."""
         if row.worker is not None and row.instance_id is not None:
-            stop = StopCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
+            stop = StopAttemptCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
             self.get_replies(row.worker, row.instance_id).stops.append(stop)
 
-    def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptModel]) -> None:
+    def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptMessagePart]) -> None:
         self.get_replies(worker, instance_id).extensions.append(LeaseExtension(seq=seq, attempts=attempts))
 
     def add_dispatch(self, shard: int, message: Message) -> None:
@@ -141,9 +141,9 @@ class TickOutbox:
             )
         )  # fmt: skip
 
-    def forward(self, message: MessageBody, field: str, parts: Sequence[AttemptModel]) -> None:
+    def forward(self, message: MessageBody, field: str, parts: Sequence[AttemptMessagePart]) -> None:
         """Forward the parts of a message that were misrouted or arrived after a rebalance to their shard leaders."""
-        by_shard: dict[int, list[AttemptModel]] = {}
+        by_shard: dict[int, list[AttemptMessagePart]] = {}
         for part in parts:
             by_shard.setdefault(get_run_shard(part.run), []).append(part)
         for shard, batch in by_shard.items():
@@ -220,7 +220,7 @@ class TickOutbox:
             self.best_effort.append(self._build_events_message("tasks", event_batch))
         # Send only to the shard's leader, because the other schedulers would waste a tick.
         for shard in sorted(self._shards_to_wake):
-            wake = WakeupMessage(shards=[shard])
+            wake = SchedulerWakeupMessage(shards=[shard])
             self.best_effort.append(
                 self._encode_message(REPORTS_EXCHANGE, str(shard), wake, mandatory=False, expires=_WAKE_TTL)
             )
@@ -232,7 +232,7 @@ class TickOutbox:
         """Serialize the replies to one worker instance, using several messages if they are too large for one."""
         number = sum(map(len, replies.lists))
         if number <= MAX_REPLY_ITEMS:
-            body = SchedulerReply(
+            body = SchedulerReplyToWorker(
                 to=worker,
                 instance_id=instance_id,
                 grants=replies.grants,
@@ -254,12 +254,12 @@ class TickOutbox:
             self._flush_replies(worker, instance_id, half)
 
     def _build_events_message(self, routing_key: str, events: Sequence[str]) -> Message:
-        raw = f'{{"kind":"{EventBatch.KIND}","events":[{",".join(events)}]}}'.encode()
+        raw = f'{{"kind":"{StateChangeEventBatch.KIND}","events":[{",".join(events)}]}}'.encode()
         message_id = new_token(self._config.rng)
         return Message(
             exchange=EVENTS_EXCHANGE,
             routing_key=routing_key,
-            kind=EventBatch.KIND,
+            kind=StateChangeEventBatch.KIND,
             body=raw,
             message_id=message_id,
             priority=4,

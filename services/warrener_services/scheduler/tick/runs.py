@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.core.ids import RunId, RunKey
+from warrener.core.ids import RunId, RunIdempotencyKey
 from warrener.core.run_states import (
     COUNTS_AS_CANCELLED,
     FINAL_RUN_STATES,
@@ -19,12 +19,12 @@ from warrener.core.run_states import (
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.commands import RunCommand
-from warrener.db.rows.runs import DefinitionRow, RunRow
+from warrener.db.rows.run_commands import RunCommand
+from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
-from warrener_services.scheduler.state.runs import ChunkedExpansion
+from warrener.workflow.planning.run_admission import build_definition_row
+from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox
@@ -58,7 +58,7 @@ class TickRuns:
         self._state, self._tx, self._now, self._outbox, self._changes = state, tx, now, outbox, changes
         self.new: dict[RunId, RunRow] = {}
         self.changed: dict[RunId, RunRow] = {}
-        self.definitions: dict[str, DefinitionRow] = {}
+        self.definitions: dict[str, WorkflowDefinitionRow] = {}
         self.large: list[RunId] = []
         """The runs to plan in the background."""
         self.crash_points: list[str] = []
@@ -81,7 +81,7 @@ class TickRuns:
         """The runs in which this tick has reopened a task that had generated other tasks."""
         self.deferred_commands: dict[int, bool] = {}
         """The IDs of the commands that this tick defers until their run is admitted (True) or releases (False)."""
-        self._keys: dict[RunKey, RunRow | None] = {}
+        self._keys: dict[RunIdempotencyKey, RunRow | None] = {}
         """The run keys that were looked up, each with its run, or None if it has none."""
 
     def __getitem__(self, run: RunId) -> RunRow:
@@ -108,13 +108,13 @@ class TickRuns:
             self.new.get(loaded.id) or self.changed.get(loaded.id) or self._state.runs.cached.get(loaded.id) or loaded
         )
 
-    def preload_keys(self, keys: Collection[RunKey]) -> None:
+    def preload_keys(self, keys: Collection[RunIdempotencyKey]) -> None:
         """Look up the runs with these keys in one query, which is faster than one query per submission."""
         if keys:
             self._keys.update(dict.fromkeys(keys))
             self._keys.update(self._tx.runs.get_by_keys(keys))
 
-    def find_by_key(self, key: RunKey) -> RunRow | None:
+    def find_by_key(self, key: RunIdempotencyKey) -> RunRow | None:
         """Return the run with this key, including a run created in this tick, or None."""
         if key not in self._keys:
             self.preload_keys([key])
@@ -171,7 +171,7 @@ class TickRuns:
     def expand_in_chunks(self, run: RunRow, command: RunCommand | None = None) -> None:
         """Request that a run, or a command that reopens it, be planned in the background and written in chunks."""
         if run.id not in self._state.runs.expansions:
-            self._state.runs.expansions[run.id] = ChunkedExpansion(command)
+            self._state.runs.expansions[run.id] = ChunkedRunExpansion(command)
             self.large.append(run.id)
 
     def transition(self, run: RunRow, transition: RunTransition) -> None:

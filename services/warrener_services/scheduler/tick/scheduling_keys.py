@@ -6,7 +6,7 @@ import hashlib
 import json
 from functools import lru_cache
 
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT

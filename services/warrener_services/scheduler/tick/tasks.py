@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import (
     TaskFlag,
-    Transition,
+    TaskTransition,
     apply_transition,
     can_transition,
 )
 from warrener.db.base import Transaction
 from warrener.db.changes import TaskChanges
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
@@ -29,7 +29,7 @@ class TickTasks:
     def __init__(self, state: SchedulerState, tx: Transaction) -> None:
         self._state, self._tx = state, tx
         self.new: dict[TaskRef, TaskRow] = {}
-        self.changed: dict[TaskRef, TaskChange] = {}
+        self.changed: dict[TaskRef, ConditionalTaskUpdate] = {}
         self.finished: list[TaskRow] = []
         """The tasks that finished in this tick, in order. They may have been reopened since."""
         self.finished_by_ref: dict[TaskRef, TaskRow] = {}
@@ -68,7 +68,7 @@ class TickTasks:
             rows |= {row.ref: row for row in known if row.run == run.id}
         if not stored or run.id in self._runs_with_new_tasks:
             rows |= {row.ref: row for row in self.new.values() if row.run == run.id}
-        return [row for row in rows.values() if can_transition(row.state, Transition.CANCEL)]
+        return [row for row in rows.values() if can_transition(row.state, TaskTransition.CANCEL)]
 
     def insert(self, row: TaskRow) -> None:
         """Add a task to a run that is already expanded."""
@@ -78,7 +78,7 @@ class TickTasks:
     def mark_dirty(self, row: TaskRow) -> None:
         """Mark a task to be saved, and remember its stored state and attempt. Call this before changing either."""
         if row.ref not in self.new and row.ref not in self.changed:
-            self.changed[row.ref] = TaskChange(row, row.state, row.attempt)
+            self.changed[row.ref] = ConditionalTaskUpdate(row, row.state, row.attempt)
 
     def mark_key_changed(self, row: TaskRow) -> None:
         """Also save the scheduling key of a task that is marked as dirty."""
@@ -114,7 +114,7 @@ class TickTasks:
         Unlike `Tick.transition`, this leaves the run's counts alone, because they still count the task as finished.
         """
         self.mark_dirty(row)
-        row.state, row.wait_type, row.child_run = apply_transition(row.state, Transition.CANCEL), None, None
+        row.state, row.wait_type, row.child_run = apply_transition(row.state, TaskTransition.CANCEL), None, None
 
     def add_finished(self, row: TaskRow) -> None:
         self.finished.append(row)

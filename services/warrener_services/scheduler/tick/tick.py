@@ -17,14 +17,14 @@ from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, Transition, apply_transition
+from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskTransition, apply_transition
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.commands import AuditEntry, CommandAction, NewRunCommand, RunCommand
-from warrener.db.rows.diagnostics import DeadLetterRow
-from warrener.db.rows.events import InboxItemRow, InboxItemType
+from warrener.db.rows.events import EventProcessorInboxRow, EventProcessorInboxType
+from warrener.db.rows.logs_and_messages import DeadLetterRow
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand, RunAuditEntry, RunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, DependencyEdge, TaskRow, is_active
+from warrener.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow, is_active
 from warrener.events.topics import format_task_key
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
@@ -32,15 +32,15 @@ from warrener.scheduling.ordering import get_aged_level, get_initial_level
 from warrener.workflow.planning.plan import RunPlan
 from warrener.workflow.planning.task_results import load_task_results
 from warrener.workflow.planning.unresolved_spec import TaskResults
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
-from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_dead_letter_alert
 from warrener_services.scheduler.tick.attempts import TickAttempts
 from warrener_services.scheduler.tick.config_files import TickConfigFiles
-from warrener_services.scheduler.tick.cpu_budget import CpuBudget
+from warrener_services.scheduler.tick.cpu_budget import TickCpuBudget
 from warrener_services.scheduler.tick.maps import TickMaps
 from warrener_services.scheduler.tick.outbox import EVENT_TRANSITIONS, TickOutbox
 from warrener_services.scheduler.tick.runs import TickRuns
@@ -58,14 +58,14 @@ _ATTEMPT_FIELDS = dict.fromkeys(
 
 
 @dataclass(slots=True)
-class EstimatedCost:
-    """The work that a tick has done, in `EvaluationBudget` units. Unlike `CpuBudget`, it does not depend on a clock."""
+class TickCostEstimate:
+    """A tick's work in `TemplateCostBudget` units. Unlike `TickCpuBudget`, it does not depend on a clock."""
 
     planning: int = 0
     """The cost of planning runs."""
     evaluation: int = 0
     """The cost of evaluating templates, map items and child runs."""
-    _budget: EvaluationBudget = field(default_factory=EvaluationBudget)
+    _budget: TemplateCostBudget = field(default_factory=TemplateCostBudget)
 
     @property
     def is_over_budget(self) -> bool:
@@ -76,10 +76,10 @@ class EstimatedCost:
         """
         return self.evaluation + self._budget.cost >= MAX_PLANNING_COST
 
-    def new_evaluation_budget(self) -> EvaluationBudget:
+    def new_evaluation_budget(self) -> TemplateCostBudget:
         """Return a new budget for evaluating one task's templates. Its cost is added to `evaluation`."""
         self.evaluation += self._budget.cost
-        self._budget = EvaluationBudget()
+        self._budget = TemplateCostBudget()
         return self._budget
 
 
@@ -101,8 +101,8 @@ class Tick:
         self.attempts = TickAttempts()
         self.throttles = TickThrottles(state, tx, self.runs, self.tasks)
         self.config_files = TickConfigFiles(state, tx)
-        self.cpu = CpuBudget(state.cpu_usage, config.cpu_clock, now, self.changes)
-        self.cost = EstimatedCost()
+        self.cpu = TickCpuBudget(state.cpu_usage, config.cpu_clock, now, self.changes)
+        self.cost = TickCostEstimate()
         self.quarantines: dict[str, HostQuarantine | None] = {}
         """The changed failure records of hosts. None deletes a record."""
         self.current_row: Hashable | None = None
@@ -115,7 +115,7 @@ class Tick:
 
     # ── Tasks ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def transition(self, row: TaskRow, transition: Transition, **fields: Any) -> None:
+    def transition(self, row: TaskRow, transition: TaskTransition, **fields: Any) -> None:
         """Change a task's state, set the given fields, and update all in-memory counters and queues.
 
         Raises:
@@ -143,7 +143,7 @@ class Tick:
                 row.excused = True
             self.tasks.add_finished(row)
             if row.policy.uses_events:
-                self.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
+                self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
         if new_state not in IN_FLIGHT_STATES:
             self.state.attempts.end(row.ref)
@@ -152,15 +152,15 @@ class Tick:
         if new_state in FINAL_TASK_STATES or transition in EVENT_TRANSITIONS:
             self.outbox.add_task_event(row)
 
-    def make_ready(self, row: TaskRow, transition: Transition) -> None:
+    def make_ready(self, row: TaskRow, transition: TaskTransition) -> None:
         """Make a task ready after its dependencies are met, its retry delay has passed, or it was requeued."""
-        if transition is Transition.NEEDS_MET and self.throttles.get_capacity(row) < 1:
+        if transition is TaskTransition.NEEDS_MET and self.throttles.get_capacity(row) < 1:
             self.tasks.mark_dirty(row)
             row.due_at = None  # The task is held until another task of the run finishes.
             self.throttles.held[row.run].append(row)
             return
         # A task is requeued either immediately or after a backoff.
-        is_requeued = transition is Transition.REQUEUE or (row.requeues and row.due_at)
+        is_requeued = transition is TaskTransition.REQUEUE or (row.requeues and row.due_at)
         if is_requeued and row.ready_at:
             ready_at, queued_at = row.ready_at, row.queued_at or row.ready_at
         else:
@@ -183,7 +183,7 @@ class Tick:
             # After a state reload, the scheduling key may differ from the stored one.
             self.tasks.mark_key_changed(row)
         if row.run in self.state.runs.paused:
-            self.transition(row, Transition.HOLD, due_at=None)
+            self.transition(row, TaskTransition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
             self.tasks.overdue[row.ref] = row, None
 
@@ -208,7 +208,9 @@ class Tick:
         if fault is None:
             return False
         was_active = is_active(row)
-        self.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=f"its database row is corrupt: {fault}")
+        self.transition(
+            row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=f"its database row is corrupt: {fault}"
+        )
         if was_active:  # The corrupt row may no longer show which groups it was counted in, so recount all of them.
             self.throttles.recount(row.run)
         return True
@@ -218,31 +220,31 @@ class Tick:
         *, worker: WorkerName | None,
     ) -> None:  # fmt: skip
         """Record a failed attempt, and schedule a retry after a delay."""
-        self.record_attempt(row, Transition.RETRY, cause, message, exit_code, worker=worker)
+        self.record_attempt(row, TaskTransition.RETRY, cause, message, exit_code, worker=worker)
         self.attempts.retried[row.ref] = self.changes.attempts.ended[-1]
         due_at = self.now + delay
         self.schedule_attempt(
-            row, Transition.RETRY, due_at, tries=row.tries + 1, cause=cause, message=message, exit_code=exit_code
+            row, TaskTransition.RETRY, due_at, tries=row.tries + 1, cause=cause, message=message, exit_code=exit_code
         )
 
-    def schedule_attempt(self, row: TaskRow, transition: Transition, due_at: datetime, **fields: Any) -> None:
+    def schedule_attempt(self, row: TaskRow, transition: TaskTransition, due_at: datetime, **fields: Any) -> None:
         """End a task's current attempt, which the caller has recorded, and make the task wait for its next one."""
         self.transition(row, transition, due_at=due_at, **(_ATTEMPT_FIELDS | fields))
 
     def update_wait_state(self, row: TaskRow, **fields: Any) -> None:
-        """Replace fields of a task's `WaitState`."""
+        """Replace fields of a task's `TaskWaitState`."""
         self.tasks.mark_dirty(row)
         row.wait_state = replace(row.wait_state, **fields)
 
     def record_attempt(
-        self, row: TaskRow, transition: Transition, cause: str | None, message: str, exit_code: int | None = None,
+        self, row: TaskRow, transition: TaskTransition, cause: str | None, message: str, exit_code: int | None = None,
         *, worker: WorkerName | None = None, was_circuit_open: bool = False,
     ) -> None:  # fmt: skip
         """Add a task's current attempt to the history, before the task gets another attempt."""
-        if transition is not Transition.REQUEUE:
+        if transition is not TaskTransition.REQUEUE:
             row.requeues = 0
         self.changes.attempts.ended.append(
-            AttemptRow(
+            EndedAttemptRow(
                 row.run,
                 row.n,
                 row.attempt,
@@ -302,7 +304,7 @@ class Tick:
                 self.state.schedule_poll(self.now)
             elif not row.unmet_needs:
                 row.level = get_initial_level(row.priority)
-                self.make_ready(row, Transition.NEEDS_MET)
+                self.make_ready(row, TaskTransition.NEEDS_MET)
 
     def get_upstream_results(self, run: RunId, unresolved_spec: Mapping[str, Any]) -> TaskResults:
         """Return the upstream results that an unresolved spec refers to, including this tick's changes.
@@ -349,7 +351,7 @@ class Tick:
     def audit_command(self, command: RunCommand, problem: str | None = None) -> None:
         """Record in the audit log that a command was executed, or why it was not."""
         self.changes.commands.audit_entries.append(
-            AuditEntry(command.run, command.action, self.now, command.actor, command.reason, command.detail, problem)
+            RunAuditEntry(command.run, command.action, self.now, command.actor, command.reason, command.detail, problem)
         )
 
     def reject_command(self, command: RunCommand, problem: str) -> None:
@@ -362,9 +364,9 @@ class Tick:
         """Raise an alert when this tick commits. If the alert is already open, only its count increases."""
         self.changes.alerts.append((alert, self.now))
 
-    def add_inbox_item(self, item_type: InboxItemType, subject: str, body: str = "") -> None:
+    def add_inbox_item(self, item_type: EventProcessorInboxType, subject: str, body: str = "") -> None:
         """Send an item to the event processor's inbox when this tick commits."""
-        self.changes.events.inbox_items.append(InboxItemRow(0, item_type, subject, body, self.now))
+        self.changes.events.inbox_items.append(EventProcessorInboxRow(0, item_type, subject, body, self.now))
 
     def dead_letter(self, message: DeadLetterRow) -> None:
         """Store an unprocessable message as a dead letter, and raise an alert."""

@@ -8,15 +8,19 @@ from typing import Any
 import pytest
 
 from warrener.config.settings import Settings
-from warrener_plugins.autoscaler.config import PoolConfig, ProcessDriverConfig
+from warrener_plugins.autoscaler.config import ProcessPoolDriverConfig, WorkerPoolConfig
 from warrener_plugins.autoscaler.drivers.processes import build_worker_env
 
 
 def make_worker_env(
     inherited: dict[str, str], *, environment: dict[str, str] | None = None, **settings: Any
 ) -> dict[str, str]:
-    pool = PoolConfig(
-        serves=("job",), site="east", slots=3, maximum=3, processes=ProcessDriverConfig(environment=environment or {})
+    pool = WorkerPoolConfig(
+        serves=("job",),
+        site="east",
+        slots=3,
+        maximum=3,
+        processes=ProcessPoolDriverConfig(environment=environment or {}),
     )
     return build_worker_env(inherited, Settings(state=Path("/nowhere"), **settings), pool)
 

@@ -15,10 +15,10 @@ from pamqp.frame import marshal, unmarshal
 from pamqp.header import ContentHeader
 
 from warrener.broker.base import Message
-from warrener.broker.rabbitmq.frames import (
+from warrener.broker.rabbitmq.frame_codec import (
     AmqpConnection,
     ChannelFrameHandler,
-    IncomingMessage,
+    IncomingAmqpMessage,
     encode_content_frames,
     parse_properties,
 )
@@ -96,7 +96,7 @@ async def test_only_deliveries_are_intercepted_however_stream_is_split():
     others = [marshal(spec.Basic.CancelOk("queue"), HANDLED_CHANNEL), delivery(9, b"for others", OTHER_CHANNEL)]
     stream = delivery(1, b"") + others[0] + delivery(2, b"a long body of three frames") + others[1] + delivery(3, b"x")
     for step in (1, 7, 50, len(stream)):
-        received: list[IncomingMessage] = []
+        received: list[IncomingAmqpMessage] = []
         pieces = [stream[at : at + step] for at in range(0, len(stream), step)]
         assert await filter_frames(pieces, ChannelFrameHandler(on_deliver=received.append)) == b"".join(others)
         assert [(item.delivery_tag, item.redelivered, item.properties.message_id, item.body) for item in received] == [

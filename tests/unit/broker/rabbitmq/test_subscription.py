@@ -10,8 +10,8 @@ import pytest
 from aiormq.exceptions import ChannelInvalidStateError
 
 from tests.support.waiting import wait_until
-from warrener.broker.base import Delivery
-from warrener.broker.rabbitmq.frames import IncomingMessage, MessageProperties
+from warrener.broker.base import BrokerDelivery
+from warrener.broker.rabbitmq.frame_codec import IncomingAmqpMessage, MessageProperties
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
 from warrener.broker.topology import get_dispatch_queue
 
@@ -37,8 +37,8 @@ class Channel:
         self.basic_ack = self.basic_nack = self.basic_cancel = self.basic_consume = act
 
 
-def delivered(number: int) -> IncomingMessage:
-    return IncomingMessage(
+def delivered(number: int) -> IncomingAmqpMessage:
+    return IncomingAmqpMessage(
         number, False, ("dispatches.job", "orders", "job"), MessageProperties("", "", 0, None, None, {}), b""
     )
 
@@ -79,7 +79,7 @@ def attach_channel(subscription: AmqpSubscription, then: Callable[[], Any]) -> N
 @pytest.mark.parametrize("action", ["ack", "requeue", "pause", "resume"])
 async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subscription, action, then):
     attach_channel(subscription, then)
-    deliveries: list[Delivery] = list(await subscription.receive(2))
+    deliveries: list[BrokerDelivery] = list(await subscription.receive(2))
     if action == "resume":
         subscription._consuming = set()
     calls = {"pause": subscription.pause, "resume": subscription.resume}

@@ -10,7 +10,7 @@ from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.task_states import TaskState
 from warrener.workflow.loader import load_workflow
 from warrener_services.cli.formatting.runs import suggest_next_commands
-from warrener_services.cli.parsing import read_params
+from warrener_services.cli.input_parsing import read_params
 
 
 def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):

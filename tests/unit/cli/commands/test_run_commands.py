@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 from typer.testing import CliRunner
 
-from warrener.client.connection import BlockingConnection
+from warrener.client.connection import BlockingGatewayConnection
 from warrener.client.requests import HttpRequest
 from warrener_services.cli.__main__ import app
 
@@ -23,7 +23,7 @@ def stub_client_responses(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[
     run = {"id": RUN, "workflow": "w", "owner": "me", "key": "k", "state": "running"}
     response = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
     monkeypatch.setattr(
-        BlockingConnection, "send", AsyncMock(side_effect=lambda sent: requests.append(sent) or response)
+        BlockingGatewayConnection, "send", AsyncMock(side_effect=lambda sent: requests.append(sent) or response)
     )
     return requests
 
@@ -82,5 +82,5 @@ def test_rerun_writes_rescue_file_without_changing_run(monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("args", [["runs"], ["runs", "--limit", "5"], ["runs", "list", "--limit", "5"]])
 def test_runs_group_lists_runs_by_default(monkeypatch: pytest.MonkeyPatch, args: list[str]) -> None:
-    monkeypatch.setattr(BlockingConnection, "send", AsyncMock(return_value={"runs": [], "next": None}))
+    monkeypatch.setattr(BlockingGatewayConnection, "send", AsyncMock(return_value={"runs": [], "next": None}))
     assert CliRunner().invoke(app, args).stdout == "There are no runs yet.\n"

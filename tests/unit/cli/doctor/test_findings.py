@@ -9,84 +9,97 @@ import pytest
 
 from warrener.api.admin import GatewayHealthView
 from warrener.broker.rabbitmq.diagnostics import BrokerDiagnostics, QueueDiagnostics
+from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding
 from warrener.core.errors import BrokerUnavailableError
-from warrener.core.findings import CheckStatus, Finding
 from warrener.db.inspection import StoreDiagnostics
-from warrener.membership.base import Member, MemberStatus
+from warrener.membership.base import GossipMember, MemberStatus
 from warrener.targets.cgroups import CgroupManager
-from warrener_services.cli.doctor import backends, host, membership, services
+from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership
 
 BROKER = BrokerDiagnostics("rabbit:5672", "RabbitMQ", "3.10.8", 5, 0.002, "", (), {}, "")
 STORE = StoreDiagnostics("PostgreSQL", "15.18", "0005", "0005", True, {"fsync": "on", "synchronous_commit": "on"}, 0.0)
 DIRECTORY = host.DirectoryDiagnostics(Path("/var/lib/warrener"), "state", 50 * 1024**3, 1_000_000, "ext4", 0.002, "")
-ALIVE = [Member("a", MemberStatus.ALIVE), Member("b", MemberStatus.ALIVE)]
+ALIVE = [GossipMember("a", MemberStatus.ALIVE), GossipMember("b", MemberStatus.ALIVE)]
 AGENT = {"agent": {"name": "a"}, "serf": {"encrypted": "true", "health_score": "0"}}
 
 
-def get_worst_finding(findings: object) -> Finding:
-    severities = [CheckStatus.FAULT, CheckStatus.WARNING, CheckStatus.SKIPPED, CheckStatus.OK]
+def get_worst_finding(findings: object) -> DoctorFinding:
+    severities = [DoctorCheckStatus.FAULT, DoctorCheckStatus.WARNING, DoctorCheckStatus.SKIPPED, DoctorCheckStatus.OK]
     return min(findings, key=lambda finding: severities.index(finding.status))  # type: ignore[call-overload]
 
 
 @pytest.mark.parametrize("version", ["3.10.8", "3.13.7", "4.0.5", "4.3.1"])
 def test_supported_broker_version_is_ok(version: str) -> None:
-    assert get_worst_finding(backends.evaluate_broker(replace(BROKER, version=version))).status is CheckStatus.OK
+    assert (
+        get_worst_finding(broker_and_database.evaluate_broker(replace(BROKER, version=version))).status
+        is DoctorCheckStatus.OK
+    )
 
 
 @pytest.mark.parametrize(
     ("diagnostics", "expected_status", "description"),
     [
-        (replace(BROKER, version="3.8.2"), CheckStatus.FAULT, "too old"),
-        (replace(BROKER, version="5.1.0"), CheckStatus.WARNING, "newer than the tested"),
-        (replace(BROKER, product="LavinMQ"), CheckStatus.WARNING, "is not RabbitMQ"),
-        (replace(BROKER, round_trip_s=None), CheckStatus.FAULT, "did not arrive"),
+        (replace(BROKER, version="3.8.2"), DoctorCheckStatus.FAULT, "too old"),
+        (replace(BROKER, version="5.1.0"), DoctorCheckStatus.WARNING, "newer than the tested"),
+        (replace(BROKER, product="LavinMQ"), DoctorCheckStatus.WARNING, "is not RabbitMQ"),
+        (replace(BROKER, round_trip_s=None), DoctorCheckStatus.FAULT, "did not arrive"),
         (
             replace(BROKER, round_trip_s=None, access_error="access refused"),
-            CheckStatus.WARNING,
+            DoctorCheckStatus.WARNING,
             "lacks the permission",
         ),
-        (replace(BROKER, round_trip_s=2.0), CheckStatus.WARNING, "2.0 s to arrive"),
-        (replace(BROKER, missing_exchanges=["warrener.events"]), CheckStatus.FAULT, "warrener.events are missing"),
-        (replace(BROKER, alarm="blocked: memory alarm"), CheckStatus.FAULT, "memory alarm"),
-        (replace(BROKER, heartbeat_s=0), CheckStatus.WARNING, "detected late"),
+        (replace(BROKER, round_trip_s=2.0), DoctorCheckStatus.WARNING, "2.0 s to arrive"),
+        (
+            replace(BROKER, missing_exchanges=["warrener.events"]),
+            DoctorCheckStatus.FAULT,
+            "warrener.events are missing",
+        ),
+        (replace(BROKER, alarm="blocked: memory alarm"), DoctorCheckStatus.FAULT, "memory alarm"),
+        (replace(BROKER, heartbeat_s=0), DoctorCheckStatus.WARNING, "detected late"),
         (
             replace(BROKER, queues={"dead-letters": QueueDiagnostics("dead-letters", 3, 0)}),
-            CheckStatus.WARNING,
+            DoctorCheckStatus.WARNING,
             "3 dead letters",
         ),
         (
             replace(BROKER, queues={"dispatches.job": QueueDiagnostics("dispatches.job", 7, 0)}),
-            CheckStatus.WARNING,
+            DoctorCheckStatus.WARNING,
             "7 messages are waiting",
         ),
         (
             replace(BROKER, queues={"submissions": QueueDiagnostics("submissions", 0, 0)}),
-            CheckStatus.WARNING,
+            DoctorCheckStatus.WARNING,
             "no service consumes",
         ),
     ],
 )
 def test_broker_problem_is_reported_with_remedy(
-    diagnostics: BrokerDiagnostics, expected_status: CheckStatus, description: str
+    diagnostics: BrokerDiagnostics, expected_status: DoctorCheckStatus, description: str
 ) -> None:
-    found = get_worst_finding(backends.evaluate_broker(diagnostics))
+    found = get_worst_finding(broker_and_database.evaluate_broker(diagnostics))
     assert (found.status, bool(found.remedy)) == (expected_status, True)
     assert description in found.message
 
 
 def test_unreachable_broker_node_is_only_warning_if_another_is_up() -> None:
     unavailable = BrokerUnavailableError("no connection to the broker at one:5672: no answer in time")
-    found = list(backends.evaluate_broker_nodes([unavailable, BROKER, unavailable]))
-    assert [finding.status for finding in found[:3]] == [CheckStatus.WARNING, CheckStatus.WARNING, CheckStatus.OK]
+    found = list(broker_and_database.evaluate_broker_nodes([unavailable, BROKER, unavailable]))
+    assert [finding.status for finding in found[:3]] == [
+        DoctorCheckStatus.WARNING,
+        DoctorCheckStatus.WARNING,
+        DoctorCheckStatus.OK,
+    ]
     assert "one:5672" in found[0].message
-    assert [finding.status for finding in backends.evaluate_broker_nodes([unavailable, unavailable])] == [
-        CheckStatus.FAULT,
-        CheckStatus.FAULT,
+    assert [finding.status for finding in broker_and_database.evaluate_broker_nodes([unavailable, unavailable])] == [
+        DoctorCheckStatus.FAULT,
+        DoctorCheckStatus.FAULT,
     ]
 
 
 def test_remedy_for_missing_exchanges_names_required_permission() -> None:
-    found = get_worst_finding(backends.evaluate_broker(replace(BROKER, missing_exchanges=["warrener.events"])))
+    found = get_worst_finding(
+        broker_and_database.evaluate_broker(replace(BROKER, missing_exchanges=["warrener.events"]))
+    )
     assert "may configure ^warrener" in found.remedy
     # In docs/operating/deploying.md, the scheduler's broker user lacks this permission.
     assert "scheduler" not in found.remedy
@@ -94,44 +107,47 @@ def test_remedy_for_missing_exchanges_names_required_permission() -> None:
 
 @pytest.mark.parametrize("version", ["14", "15.18 (Debian 15.18-1)", "17beta1", "18devel"])
 def test_supported_database_version_is_ok(version: str) -> None:
-    assert get_worst_finding(backends.evaluate_store(replace(STORE, version=version))).status is CheckStatus.OK
+    assert (
+        get_worst_finding(broker_and_database.evaluate_store(replace(STORE, version=version))).status
+        is DoctorCheckStatus.OK
+    )
 
 
 @pytest.mark.parametrize(
     ("diagnostics", "expected_status", "description"),
     [
-        (replace(STORE, migration=None), CheckStatus.OK, "empty"),
-        (replace(STORE, migration="0004"), CheckStatus.OK, "will migrate it to 0005"),
-        (replace(STORE, migration="0099", is_migration_known=False), CheckStatus.FAULT, "does not know"),
-        (replace(STORE, settings={"fsync": "off"}), CheckStatus.FAULT, "fsync is off"),
-        (replace(STORE, settings={"synchronous_commit": "off"}), CheckStatus.FAULT, "may lose accepted runs"),
-        (replace(STORE, version="12.1"), CheckStatus.WARNING, "PostgreSQL 12"),
-        (replace(STORE, clock_skew_s=-40.0), CheckStatus.WARNING, "40.0 s behind"),
-        (replace(STORE, clock_skew_s=3.0), CheckStatus.WARNING, "3.0 s ahead of"),
+        (replace(STORE, migration=None), DoctorCheckStatus.OK, "empty"),
+        (replace(STORE, migration="0004"), DoctorCheckStatus.OK, "will migrate it to 0005"),
+        (replace(STORE, migration="0099", is_migration_known=False), DoctorCheckStatus.FAULT, "does not know"),
+        (replace(STORE, settings={"fsync": "off"}), DoctorCheckStatus.FAULT, "fsync is off"),
+        (replace(STORE, settings={"synchronous_commit": "off"}), DoctorCheckStatus.FAULT, "may lose accepted runs"),
+        (replace(STORE, version="12.1"), DoctorCheckStatus.WARNING, "PostgreSQL 12"),
+        (replace(STORE, clock_skew_s=-40.0), DoctorCheckStatus.WARNING, "40.0 s behind"),
+        (replace(STORE, clock_skew_s=3.0), DoctorCheckStatus.WARNING, "3.0 s ahead of"),
     ],
 )
 def test_database_problem_is_reported(
-    diagnostics: StoreDiagnostics, expected_status: CheckStatus, description: str
+    diagnostics: StoreDiagnostics, expected_status: DoctorCheckStatus, description: str
 ) -> None:
-    found = get_worst_finding(backends.evaluate_store(diagnostics))
+    found = get_worst_finding(broker_and_database.evaluate_store(diagnostics))
     assert found.status is expected_status
-    assert any(description in finding.message for finding in backends.evaluate_store(diagnostics))
+    assert any(description in finding.message for finding in broker_and_database.evaluate_store(diagnostics))
 
 
 @pytest.mark.parametrize(
     ("change", "expected_status", "description"),
     [
-        ({}, CheckStatus.OK, "50.0 GiB free"),
-        ({"free_bytes": 500 * 1024**2}, CheckStatus.WARNING, "0.5 GiB free"),
-        ({"free_bytes": 1024**2}, CheckStatus.FAULT, "0.0 GiB free"),
-        ({"free_inodes": 10}, CheckStatus.WARNING, "only 10 inodes"),
-        ({"file_system": "tmpfs"}, CheckStatus.WARNING, "in memory (tmpfs)"),
-        ({"fsync_s": 0.5}, CheckStatus.WARNING, "500 ms"),
-        ({"error": "nothing can be written", "fsync_s": None}, CheckStatus.FAULT, "nothing can be written"),
+        ({}, DoctorCheckStatus.OK, "50.0 GiB free"),
+        ({"free_bytes": 500 * 1024**2}, DoctorCheckStatus.WARNING, "0.5 GiB free"),
+        ({"free_bytes": 1024**2}, DoctorCheckStatus.FAULT, "0.0 GiB free"),
+        ({"free_inodes": 10}, DoctorCheckStatus.WARNING, "only 10 inodes"),
+        ({"file_system": "tmpfs"}, DoctorCheckStatus.WARNING, "in memory (tmpfs)"),
+        ({"fsync_s": 0.5}, DoctorCheckStatus.WARNING, "500 ms"),
+        ({"error": "nothing can be written", "fsync_s": None}, DoctorCheckStatus.FAULT, "nothing can be written"),
     ],
 )
 def test_directory_problem_is_reported(
-    change: dict[str, object], expected_status: CheckStatus, description: str
+    change: dict[str, object], expected_status: DoctorCheckStatus, description: str
 ) -> None:
     found = get_worst_finding(host.evaluate_directory(replace(DIRECTORY, **change)))  # type: ignore[arg-type]
     assert found.status is expected_status
@@ -145,25 +161,29 @@ def test_directory_problem_is_reported(
         (ALIVE[:1], {}, "alone in its pool"),
         (ALIVE, {"encrypted": "false"}, "not encrypted"),
         (ALIVE, {"health_score": "3"}, "slow to respond"),
-        ([*ALIVE, *(Member(f"w{n}", MemberStatus.FAILED) for n in range(7))], {}, "w0, w1, w2, w3, w4 and 2 more"),
+        (
+            [*ALIVE, *(GossipMember(f"w{n}", MemberStatus.FAILED) for n in range(7))],
+            {},
+            "w0, w1, w2, w3, w4 and 2 more",
+        ),
     ],
 )
-def test_serf_cluster_problem_is_reported(members: list[Member], serf: dict[str, str], description: str) -> None:
+def test_serf_cluster_problem_is_reported(members: list[GossipMember], serf: dict[str, str], description: str) -> None:
     stats = {**AGENT, "serf": {**AGENT["serf"], **serf}}
     assert description in get_worst_finding(membership.evaluate_membership(members, stats)).message
 
 
 def test_killed_discovery_agent_is_not_reported_as_failed_host() -> None:
-    members = [*ALIVE, Member("find-a", MemberStatus.FAILED, tags={"query-only": "1"})]
-    assert get_worst_finding(membership.evaluate_membership(members, AGENT)).status is CheckStatus.OK
+    members = [*ALIVE, GossipMember("find-a", MemberStatus.FAILED, tags={"query-only": "1"})]
+    assert get_worst_finding(membership.evaluate_membership(members, AGENT)).status is DoctorCheckStatus.OK
 
 
 def test_gateway_finding_reports_workers_database_broker_and_version() -> None:
-    def get_finding(workers: int = 1, **more: object) -> Finding:
+    def get_finding(workers: int = 1, **more: object) -> DoctorFinding:
         health = GatewayHealthView(**{"store": True, "broker": True, "version": "1.0", **more})  # type: ignore[arg-type]
-        return get_worst_finding(services.evaluate_gateway(health, workers, where="unix:/g", own_version="1.0"))
+        return get_worst_finding(gateway_and_mail.evaluate_gateway(health, workers, where="unix:/g", own_version="1.0"))
 
-    assert get_finding().status is CheckStatus.OK
+    assert get_finding().status is DoctorCheckStatus.OK
     assert "no worker" in get_finding(0).message
     assert "cannot reach its database" in get_finding(store=False).message
     assert "disk alarm" in get_finding(broker=False, broker_error="disk alarm").message
@@ -190,13 +210,13 @@ def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("groups", "expected_status", "description"),
     [
-        (None, CheckStatus.SKIPPED, "`memory` limits each process of a job separately"),
+        (None, DoctorCheckStatus.SKIPPED, "`memory` limits each process of a job separately"),
         (
             CgroupManager({"memory": Path("/m"), "cpu": Path("/c")}, 1),
-            CheckStatus.OK,
+            DoctorCheckStatus.OK,
             "(version 1) enforce the jobs' memory and cores",
         ),
-        (CgroupManager({"memory": Path("/m")}, 2), CheckStatus.OK, "not enforced: `cpus` and `gpus`"),
+        (CgroupManager({"memory": Path("/m")}, 2), DoctorCheckStatus.OK, "not enforced: `cpus` and `gpus`"),
     ],
 )
 def test_cgroup_finding_reports_which_job_limits_are_enforced(groups, expected_status, description) -> None:  # type: ignore[no-untyped-def]

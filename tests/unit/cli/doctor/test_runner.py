@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from warrener.config.settings import Settings
-from warrener.core.findings import CheckStatus, Finding, ok
-from warrener_services.cli.doctor import host, runner, services
+from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, ok
+from warrener_services.cli.doctor import gateway_and_mail, host, runner
 
 
-async def raising_check(_: Settings) -> list[Finding]:
+async def raising_check(_: Settings) -> list[DoctorFinding]:
     raise LookupError("postgresql://hare:sesame@db has no such thing")
 
 
-async def passing_check(_: Settings) -> list[Finding]:
+async def passing_check(_: Settings) -> list[DoctorFinding]:
     return [ok("other", "seen")]
 
 
@@ -66,15 +66,15 @@ def test_check_that_raises_is_reported_as_finding(
 async def test_configured_but_unreachable_gateway_is_fault(variable: str, home: Path) -> None:
     url = f"unix:{home}/nobody.sock"
     given = {variable.removeprefix("WARRENER_").lower(): url}
-    (finding,) = await services.check_gateway(Settings(**given))
-    assert (finding.status, variable.removeprefix("WARRENER") in finding.remedy) == (CheckStatus.FAULT, True)
-    (finding,) = await services.check_gateway(Settings(state=home, broker="amqp://rabbit"))
-    assert finding.status is CheckStatus.SKIPPED
+    (finding,) = await gateway_and_mail.check_gateway(Settings(**given))
+    assert (finding.status, variable.removeprefix("WARRENER") in finding.remedy) == (DoctorCheckStatus.FAULT, True)
+    (finding,) = await gateway_and_mail.check_gateway(Settings(state=home, broker="amqp://rabbit"))
+    assert finding.status is DoctorCheckStatus.SKIPPED
 
 
 async def test_embedded_mode_without_running_gateway_is_fault(home: Path) -> None:
-    (finding,) = await services.check_gateway(Settings(state=home))
-    assert (finding.status, finding.message.partition(":")[0]) == (CheckStatus.FAULT, "Warrener is not running")
+    (finding,) = await gateway_and_mail.check_gateway(Settings(state=home))
+    assert (finding.status, finding.message.partition(":")[0]) == (DoctorCheckStatus.FAULT, "Warrener is not running")
     assert "`warrener up`" in finding.remedy
 
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from warrener.messages.usage import ProgressSnapshot, RequestedResources, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, ResourceUsage
 from warrener_services.cli.formatting.runs import format_attempt_progress, format_usage
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.cli.launch.apps import load_apps
+from warrener_services.cli.launch.app_loader import load_apps
 
 _WORKERS = 'import warrener\none = warrener.Worker("one")\ntwo = warrener.Worker("two")\n'
 

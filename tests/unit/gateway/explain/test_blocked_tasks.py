@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.core.errors import NotFoundError
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.gateway.routes.runs import explain_run
@@ -99,7 +99,7 @@ async def test_map_item_not_yet_created_is_explained_by_its_map(
         with pytest.raises(NotFoundError):
             await explain_task(run, name, gateway)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "pause", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "pause", harness.now)])))
     )
     harness.advance(seconds=1)
     assert "Its run has been paused since" in (await explain_task(run, "m[2]", gateway)).explanation
@@ -111,7 +111,7 @@ async def test_finished_run_explanation_mentions_pending_retry_command(
     run = submit_run(harness, {"a": call()})
     finish_call(harness, call_worker, "a", code=1)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     assert (await explain_run(run, gateway)).explanation.startswith("It will resume when a scheduler")
 

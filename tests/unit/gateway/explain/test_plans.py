@@ -7,18 +7,18 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import SchedulerHarness, job, make_job_worker
-from warrener.api.admin import PlanView
+from warrener.api.admin import RunPlanView
 from warrener.db.rows.workers import WorkerRow
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import get_run_context
+from warrener.workflow.planning.run_admission import get_run_context
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
 from warrener_services.gateway.explain.placement import PlacementExplainer
-from warrener_services.gateway.explain.plans import build_plan_view
+from warrener_services.gateway.explain.run_prediction import build_plan_view
 
 ITEMS = [*range(60)]
 
 
-def build_plan(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> PlanView:
+def build_plan(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunPlanView:
     """Plan a run for one worker with six slots."""
     run = harness.get_run(harness.submit({"a": job()}))
     worker = WorkerRow.from_heartbeat(make_job_worker("a", slots=6).heartbeat(), harness.now)
@@ -32,7 +32,7 @@ def build_plan(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> 
     )
 
 
-def minutes(view: PlanView) -> list[tuple[float, float]]:
+def minutes(view: RunPlanView) -> list[tuple[float, float]]:
     return [(task.start_s / 60, task.end_s / 60) for task in view.tasks]
 
 

@@ -10,10 +10,10 @@ import pytest
 from warrener.api.admin import SuspensionView, WorkerView
 from warrener.core.ids import RunId, WorkerName
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskFlag, TaskState, WaitType
+from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptRow, TaskRow
-from warrener.messages.usage import ProgressSnapshot
+from warrener.db.rows.tasks import EndedAttemptRow, TaskRow
+from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
@@ -95,7 +95,7 @@ def test_long_dependency_list_is_truncated() -> None:
         ({"kind": "approve", "spec": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
         ({"kind": "approve", "spec": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
         (
-            {"policy": parse_policy('{"approve":{}}'), "wait_type": WaitType.APPROVAL},
+            {"policy": parse_policy('{"approve":{}}'), "wait_type": DeferredWaitType.APPROVAL},
             f"`warrener tasks approve {RUN_ID}/plot`",
         ),
     ],
@@ -112,7 +112,7 @@ def test_paused_run_suggests_resume_command() -> None:
 
 def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
     row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy=parse_policy('{"retry":{"count":2}}'))
-    failed = AttemptRow(RUN_ID, 0, 1, "failed", "job-a", NOW, NOW, NOW, cause="exit", exit_code=1)
+    failed = EndedAttemptRow(RUN_ID, 0, 1, "failed", "job-a", NOW, NOW, NOW, cause="exit", exit_code=1)
     assert get_explanation(row, attempts=[failed]) == (
         "It is waiting until 12:03:05 UTC to start try 2 of 3, because the previous try exited with code 1."
     )

@@ -7,11 +7,11 @@ from contextlib import ExitStack
 import pytest
 
 from warrener.core.errors import OverloadedError
-from warrener_services.gateway.middleware.admission_control import AdmissionController
+from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
 
 
 def test_submission_over_limit_is_rejected_with_limit_and_advice() -> None:
-    capacity = AdmissionController(requests=10, submissions=2)
+    capacity = ConcurrentRequestLimiter(requests=10, submissions=2)
     with ExitStack() as held:
         for _ in range(2):
             held.enter_context(capacity.admit(submission=True, size_bytes=10))
@@ -22,7 +22,7 @@ def test_submission_over_limit_is_rejected_with_limit_and_advice() -> None:
 
 
 def test_total_size_of_request_bodies_is_limited() -> None:
-    capacity = AdmissionController(size_bytes=1000)
+    capacity = ConcurrentRequestLimiter(size_bytes=1000)
     with capacity.admit(submission=True, size_bytes=700):
         with (
             pytest.raises(OverloadedError, match="1,000 bytes of request bodies"),
@@ -34,7 +34,7 @@ def test_total_size_of_request_bodies_is_limited() -> None:
 
 
 def test_capacity_is_released_even_if_request_fails() -> None:
-    capacity = AdmissionController(requests=1)
+    capacity = ConcurrentRequestLimiter(requests=1)
     for _ in range(3):
         with pytest.raises(RuntimeError, match="broken"), capacity.admit(submission=True, size_bytes=1):
             raise RuntimeError("broken")

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from warrener.core.errors import OverloadedError
-from warrener_services.gateway.submissions.writer import BacklogLimiter
+from warrener_services.gateway.submissions.writer import RunBacklogLimiter
 
 START = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
@@ -25,7 +25,7 @@ class CountingStore:
 
 
 async def test_runs_are_rejected_at_limit_until_backlog_shrinks() -> None:
-    backlog, waiting = BacklogLimiter(lambda: 100), CountingStore()
+    backlog, waiting = RunBacklogLimiter(lambda: 100), CountingStore()
     for second in range(10):
         await backlog.add(10, START, waiting.count)
         waiting.runs = 10 * (second + 1)
@@ -38,14 +38,14 @@ async def test_runs_are_rejected_at_limit_until_backlog_shrinks() -> None:
 
 
 async def test_backlog_count_is_cached_between_submissions() -> None:
-    backlog, waiting = BacklogLimiter(lambda: 1000), CountingStore()
+    backlog, waiting = RunBacklogLimiter(lambda: 1000), CountingStore()
     for number in range(500):
         await backlog.add(1, START + timedelta(milliseconds=number), waiting.count)
     assert waiting.counted == 1
 
 
 async def test_full_backlog_rejects_without_querying_store_each_time() -> None:
-    backlog, waiting = BacklogLimiter(lambda: 5), CountingStore()
+    backlog, waiting = RunBacklogLimiter(lambda: 5), CountingStore()
     waiting.runs = 9
     for _ in range(100):
         with pytest.raises(OverloadedError):
@@ -54,7 +54,7 @@ async def test_full_backlog_rejects_without_querying_store_each_time() -> None:
 
 
 async def test_backlog_includes_runs_accepted_by_other_gateways() -> None:
-    backlog, waiting = BacklogLimiter(lambda: 100), CountingStore()
+    backlog, waiting = RunBacklogLimiter(lambda: 100), CountingStore()
     await backlog.add(1, START, waiting.count)
     waiting.runs = 100
     with pytest.raises(OverloadedError):

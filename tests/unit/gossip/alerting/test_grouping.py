@@ -18,7 +18,7 @@ from warrener_services.gossip.alerting.grouping import (
     get_group_key,
     group_into_notifications,
 )
-from warrener_services.gossip.alerting.routes import AlertDestination, QuietHours
+from warrener_services.gossip.alerting.routing import AlertDestination, QuietHours
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 WINDOW = timedelta(minutes=5)

@@ -6,12 +6,16 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from warrener.core.kinds import TaskKind
-from warrener.membership.base import Member, MembershipChange, MemberStatus
-from warrener.membership.tags import QUERY_ONLY_TAG, WorkerTag, format_worker_tag
+from warrener.core.task_kinds import TaskKind
+from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
+from warrener.membership.tags import QUERY_ONLY_TAG, WorkerGossipTag, format_worker_tag
 from warrener.scheduling.alerts import AlertKind
-from warrener_services.gossip.alerting.health_alerts import MemberAlerts, OutageAlerts, get_monitored_components
-from warrener_services.gossip.snapshot import (
+from warrener_services.gossip.alerting.health_alerts import (
+    MembershipAlertTracker,
+    OutageAlertTracker,
+    get_monitored_components,
+)
+from warrener_services.gossip.membership_events import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
@@ -19,12 +23,12 @@ from warrener_services.gossip.snapshot import (
 )
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
-A = Member("a", MemberStatus.ALIVE, "10.0.0.1:7946", {"site": "lab"})
-A_FAILED = Member("a", MemberStatus.FAILED, "10.0.0.1:7946", {"site": "lab"})
+A = GossipMember("a", MemberStatus.ALIVE, "10.0.0.1:7946", {"site": "lab"})
+A_FAILED = GossipMember("a", MemberStatus.FAILED, "10.0.0.1:7946", {"site": "lab"})
 
 
 def list_alerts(
-    alerts: MemberAlerts, event_type: MembershipEventType, s: float = 0, member: Member = A
+    alerts: MembershipAlertTracker, event_type: MembershipEventType, s: float = 0, member: GossipMember = A
 ) -> list[tuple[str, bool]]:
     return [
         (item.kind, item.resolved)
@@ -33,7 +37,7 @@ def list_alerts(
 
 
 def test_member_failure_raises_alert_and_recovery_resolves_it() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     (alert,) = alerts.handle_changes([MembershipEvent(MembershipEventType.FAILED, A_FAILED)], NOW)
 
     assert (alert.kind, alert.subject, alert.site) == (AlertKind.MEMBER_FAILED, "a", "lab")
@@ -42,15 +46,15 @@ def test_member_failure_raises_alert_and_recovery_resolves_it() -> None:
 
 
 def test_site_is_taken_from_worker_tags_if_agent_has_no_site_tag() -> None:
-    member_tags = {"w:job-a": format_worker_tag(WorkerTag(TaskKind.JOB, "up", "b1", 3, 4, site="lab"))}
-    (alert,) = MemberAlerts().handle_changes(
-        [MembershipEvent(MembershipEventType.FAILED, Member("a", MemberStatus.FAILED, tags=member_tags))], NOW
+    member_tags = {"w:job-a": format_worker_tag(WorkerGossipTag(TaskKind.JOB, "up", "b1", 3, 4, site="lab"))}
+    (alert,) = MembershipAlertTracker().handle_changes(
+        [MembershipEvent(MembershipEventType.FAILED, GossipMember("a", MemberStatus.FAILED, tags=member_tags))], NOW
     )
     assert alert.site == "lab"
 
 
 def test_leaving_raises_alert_unless_member_had_already_failed() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     assert (AlertKind.MEMBER_LEFT, False) in list_alerts(alerts, MembershipEventType.LEFT)
     assert (AlertKind.MEMBER_LEFT, True) in list_alerts(alerts, MembershipEventType.JOINED)
     list_alerts(alerts, MembershipEventType.FAILED)
@@ -59,9 +63,9 @@ def test_leaving_raises_alert_unless_member_had_already_failed() -> None:
 
 def test_members_alive_at_startup_resolve_alerts_from_before_restart() -> None:
     _, events = apply_membership_change(
-        MembershipSnapshot(), MembershipChange([A, Member("b", MemberStatus.FAILED)], is_snapshot=True)
+        MembershipSnapshot(), MembershipChange([A, GossipMember("b", MemberStatus.FAILED)], is_snapshot=True)
     )
-    alerts = MemberAlerts().handle_changes(events, NOW)
+    alerts = MembershipAlertTracker().handle_changes(events, NOW)
 
     assert [(alert.kind, alert.subject, alert.resolved) for alert in alerts] == [
         (AlertKind.MEMBER_FAILED, "a", True),
@@ -71,7 +75,7 @@ def test_members_alive_at_startup_resolve_alerts_from_before_restart() -> None:
 
 
 def test_flapping_member_raises_one_alert_until_stable() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     kinds = []
     for n in range(6):
         kinds += list_alerts(alerts, MembershipEventType.FAILED, 60 * n)
@@ -85,7 +89,7 @@ def test_flapping_member_raises_one_alert_until_stable() -> None:
 
 
 def test_flapping_member_that_stays_down_is_reported_as_failed() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     for n in range(3):
         list_alerts(alerts, MembershipEventType.FAILED, n)
         if n < 2:
@@ -97,7 +101,7 @@ def test_flapping_member_that_stays_down_is_reported_as_failed() -> None:
 
 
 def test_flapping_member_that_left_is_not_reported_as_failed() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     for n in range(3):
         list_alerts(alerts, MembershipEventType.FAILED, n)
         list_alerts(alerts, MembershipEventType.LEFT if n == 2 else MembershipEventType.RECOVERED, n)
@@ -108,11 +112,11 @@ def test_flapping_member_that_left_is_not_reported_as_failed() -> None:
 
 
 def test_failure_alert_from_before_restart_is_resolved_if_member_left() -> None:
-    assert (AlertKind.MEMBER_FAILED, True) in list_alerts(MemberAlerts(), MembershipEventType.LEFT)
+    assert (AlertKind.MEMBER_FAILED, True) in list_alerts(MembershipAlertTracker(), MembershipEventType.LEFT)
 
 
 def test_recovery_resolves_alerts_regardless_of_intermediate_events() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     for event_type in (MembershipEventType.LEFT, MembershipEventType.FAILED, MembershipEventType.LEFT):
         list_alerts(alerts, event_type)
     assert list_alerts(alerts, MembershipEventType.RECOVERED) == [
@@ -123,9 +127,11 @@ def test_recovery_resolves_alerts_regardless_of_intermediate_events() -> None:
 
 @pytest.mark.parametrize("event_type", list(MembershipEventType))
 def test_query_only_member_raises_no_alerts(event_type: MembershipEventType) -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     assert (
-        list_alerts(alerts, event_type, member=Member("find-hare-1", MemberStatus.ALIVE, tags={QUERY_ONLY_TAG: "1"}))
+        list_alerts(
+            alerts, event_type, member=GossipMember("find-hare-1", MemberStatus.ALIVE, tags={QUERY_ONLY_TAG: "1"})
+        )
         == []
     )
     assert not alerts._departed
@@ -133,14 +139,14 @@ def test_query_only_member_raises_no_alerts(event_type: MembershipEventType) -> 
 
 @pytest.mark.parametrize("before", [MembershipEventType.JOINED, MembershipEventType.FAILED, MembershipEventType.LEFT])
 def test_member_forgotten_by_restarted_agent_neither_raises_nor_resolves_alerts(before: MembershipEventType) -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     list_alerts(alerts, before)
     assert list_alerts(alerts, MembershipEventType.FORGOTTEN) == []
     assert (AlertKind.MEMBER_FAILED, True) in list_alerts(alerts, MembershipEventType.JOINED)
 
 
 def test_permanent_failure_is_reported_despite_agent_restart() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     for n in range(3):
         list_alerts(alerts, MembershipEventType.FAILED, n)
     list_alerts(alerts, MembershipEventType.FORGOTTEN, 4)
@@ -150,10 +156,10 @@ def test_permanent_failure_is_reported_despite_agent_restart() -> None:
 
 
 def test_forgotten_members_are_not_kept_in_memory() -> None:
-    alerts = MemberAlerts()
+    alerts = MembershipAlertTracker()
     for n in range(3):
-        list_alerts(alerts, MembershipEventType.LEFT, member=Member(f"container-{n}", MemberStatus.LEFT))
-        list_alerts(alerts, MembershipEventType.FORGOTTEN, member=Member(f"container-{n}", MemberStatus.LEFT))
+        list_alerts(alerts, MembershipEventType.LEFT, member=GossipMember(f"container-{n}", MemberStatus.LEFT))
+        list_alerts(alerts, MembershipEventType.FORGOTTEN, member=GossipMember(f"container-{n}", MemberStatus.LEFT))
     assert not alerts._departed
 
 
@@ -165,7 +171,7 @@ def at(s: float) -> datetime:
 
 
 def test_brief_outage_raises_no_alert() -> None:
-    outages = OutageAlerts(get_monitored_components("here"))
+    outages = OutageAlertTracker(get_monitored_components("here"))
     outages.record_available("broker", at(0))
     outages.record_unavailable("broker", "no connection", at(1))
     assert outages.collect_due_alerts(at(5)) == []
@@ -174,7 +180,7 @@ def test_brief_outage_raises_no_alert() -> None:
 
 
 def test_long_outage_raises_repeated_alerts_and_is_resolved_on_recovery() -> None:
-    outages = OutageAlerts(get_monitored_components("here"))
+    outages = OutageAlertTracker(get_monitored_components("here"))
     outages.record_unavailable("store", "no connection", at(0))
     ((alert, since),) = outages.collect_due_alerts(at(11))
     assert (alert.kind, alert.subject, since) == (AlertKind.STORE_UNAVAILABLE, "database", at(0))
@@ -187,6 +193,6 @@ def test_long_outage_raises_repeated_alerts_and_is_resolved_on_recovery() -> Non
 
 
 def test_first_successful_contact_resolves_alert_from_before_restart() -> None:
-    outages = OutageAlerts(get_monitored_components("here"))
+    outages = OutageAlertTracker(get_monitored_components("here"))
     assert [alert.resolved for alert, _ in outages.record_available("gossip", at(0))] == [True]
     assert outages.record_available("gossip", at(1)) == []

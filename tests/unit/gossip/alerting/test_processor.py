@@ -31,8 +31,8 @@ from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
 from warrener_services.gossip.alerting.grouping import NotificationContent
 from warrener_services.gossip.alerting.processor import AlertProcessor
-from warrener_services.gossip.alerting.routes import load_alert_router
-from warrener_services.gossip.alerting.smtp import SendResult, SendStatus
+from warrener_services.gossip.alerting.routing import load_alert_router
+from warrener_services.gossip.alerting.smtp import NotificationSendResult, SendStatus
 
 HOST_FAILED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
 HOST_RECOVERED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
@@ -43,11 +43,11 @@ def failed(n: int) -> Alert:
     return Alert(AlertKind.TASK_FAILED, f"run/{n}", f"{n} failed")
 
 
-async def make_send_result(verdict: SendStatus) -> SendResult:
-    return SendResult(verdict, "as the test says")
+async def make_send_result(verdict: SendStatus) -> NotificationSendResult:
+    return NotificationSendResult(verdict, "as the test says")
 
 
-async def send_succeeds() -> SendResult:
+async def send_succeeds() -> NotificationSendResult:
     return await make_send_result("sent")
 
 
@@ -58,9 +58,9 @@ class FakeMailChannel:
 
     def __init__(self) -> None:
         self.mails: list[tuple[float, EmailMessage]] = []
-        self.act: Callable[[EmailMessage], Awaitable[SendResult]] = lambda _: send_succeeds()
+        self.act: Callable[[EmailMessage], Awaitable[NotificationSendResult]] = lambda _: send_succeeds()
 
-    async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
+    async def send(self, mail: EmailMessage, recipient: str) -> NotificationSendResult:
         self.mails.append((asyncio.get_running_loop().time(), mail))
         return await self.act(mail)
 
@@ -307,7 +307,7 @@ def test_database_outage_email_is_retried_with_backoff() -> None:
 
 
 def test_exception_while_sending_outage_email_does_not_stop_processor() -> None:
-    async def burn(_: EmailMessage) -> SendResult:
+    async def burn(_: EmailMessage) -> NotificationSendResult:
         raise RuntimeError("it burns")
 
     async def main() -> None:
@@ -331,7 +331,7 @@ def test_flapping_database_is_reported_once_per_window() -> None:
         store = FlakyStore(testbed.store)
         direct: list[float] = []
 
-        async def note(mail: EmailMessage) -> SendResult:
+        async def note(mail: EmailMessage) -> NotificationSendResult:
             if store.faults:
                 direct.append(asyncio.get_running_loop().time())
             return await send_succeeds()
@@ -500,7 +500,7 @@ def test_unknown_fields_in_notification_content_are_ignored() -> None:
 
 
 def test_exception_while_sending_does_not_block_other_notifications() -> None:
-    async def burn(mail: EmailMessage) -> SendResult:
+    async def burn(mail: EmailMessage) -> NotificationSendResult:
         if "host-1" in str(mail):
             raise RuntimeError("it burns")
         return await send_succeeds()
@@ -526,7 +526,7 @@ def test_email_sent_just_before_outage_is_not_resent_by_other_processor() -> Non
         testbed = AlertingTestbed()
         one, other = FlakyStore(testbed.store), FlakyStore(testbed.store)
 
-        async def take(_: EmailMessage) -> SendResult:
+        async def take(_: EmailMessage) -> NotificationSendResult:
             for store in (one, other):
                 store.faults = {"read": refuse, "transact": refuse}
             testbed.mail.act = lambda _: send_succeeds()
@@ -550,7 +550,7 @@ def test_email_sent_just_before_outage_is_not_resent_by_other_processor() -> Non
 
 
 def test_send_times_out_before_other_processor_can_claim_notification() -> None:
-    async def hang_once(_: EmailMessage) -> SendResult:
+    async def hang_once(_: EmailMessage) -> NotificationSendResult:
         if len(testbed.mail.mails) == 1:
             await asyncio.sleep(100_000)
         return await send_succeeds()
@@ -573,7 +573,7 @@ def test_shutdown_waits_for_email_being_sent() -> None:
         testbed = AlertingTestbed()
         started = asyncio.Event()
 
-        async def slowly(_: EmailMessage) -> SendResult:
+        async def slowly(_: EmailMessage) -> NotificationSendResult:
             started.set()
             await asyncio.sleep(3)
             return await send_succeeds()
@@ -596,7 +596,7 @@ def test_shutdown_waits_at_most_five_seconds_for_email() -> None:
         testbed = AlertingTestbed()
         started = asyncio.Event()
 
-        async def never(_: EmailMessage) -> SendResult:
+        async def never(_: EmailMessage) -> NotificationSendResult:
             started.set()
             await asyncio.sleep(100_000)
             return await send_succeeds()

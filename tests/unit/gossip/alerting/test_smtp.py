@@ -9,7 +9,13 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.gossip.alerting.smtp import SendResult, SendStatus, SmtpSender, SmtpServer, parse_server_url
+from warrener_services.gossip.alerting.smtp import (
+    NotificationSendResult,
+    SendStatus,
+    SmtpSender,
+    SmtpServer,
+    parse_server_url,
+)
 
 
 @pytest.mark.parametrize(
@@ -43,9 +49,9 @@ class ScriptedSmtpSender(SmtpSender):
 
     async def _try_server(
         self, server: SmtpServer, raw: bytes | None, recipient: str, *, timeout_s: float
-    ) -> SendResult:
+    ) -> NotificationSendResult:
         self.tried += server.host[0]
-        return SendResult(self.verdicts.pop(0), "")
+        return NotificationSendResult(self.verdicts.pop(0), "")
 
     async def send_email(self, name: str) -> SendStatus:
         mail = EmailMessage()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem, parse_joined_count
+from warrener.membership.serf.agent import SerfAgentProblemKind, parse_agent_problem, parse_joined_count
 
 
 @pytest.mark.parametrize(
@@ -12,12 +12,12 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
     [
         (
             "* Failed to join 127.0.0.1: No installed keys could decrypt the message",
-            AgentProblemKind.KEY,
+            SerfAgentProblemKind.KEY,
             "the member at 127.0.0.1 uses a different gossip key than this host: the file of WARRENER_GOSSIP_KEY",
         ),
         (
             "* Failed to join 127.0.0.1: Remote state is encrypted and encryption is not configured",
-            AgentProblemKind.KEY,
+            SerfAgentProblemKind.KEY,
             "a different gossip key",
         ),
         (
@@ -25,7 +25,7 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "2026/11/21 [ERR] memberlist: failed to receive: No installed keys could decrypt the message "
                 "from=10.1.2.3:52808"
             ),
-            AgentProblemKind.FOREIGN_AGENT,
+            SerfAgentProblemKind.FOREIGN_AGENT,
             "an agent at 10.1.2.3 uses a different gossip key",
         ),
         (
@@ -33,22 +33,22 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "[ERR] memberlist: failed to receive: Encryption is configured but remote state is not encrypted "
                 "from=127.0.0.1:52818"
             ),
-            AgentProblemKind.FOREIGN_AGENT,
+            SerfAgentProblemKind.FOREIGN_AGENT,
             "an agent at 127.0.0.1 was rejected because it does not use encryption",
         ),
         (
             "* Failed to join 127.0.0.1: dial tcp 127.0.0.1:27999: connect: connection refused",
-            AgentProblemKind.SEED,
+            SerfAgentProblemKind.SEED,
             "the seed 127.0.0.1:27999 does not respond (connection refused)",
         ),
         (
             "* Failed to join 10.0.0.9: dial tcp 10.0.0.9:7946: i/o timeout",
-            AgentProblemKind.SEED,
+            SerfAgentProblemKind.SEED,
             "the seed 10.0.0.9:7946 does not respond (i/o timeout)",
         ),
         (
             "* Failed to resolve node:7946: lookup node on 10.0.0.1:53: no such host",
-            AgentProblemKind.SEED,
+            SerfAgentProblemKind.SEED,
             "cannot resolve the seed node:7946",
         ),
         (
@@ -56,17 +56,17 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 '==> Failed to start the Serf agent: Error creating Serf: Failed to start TCP listener on "::1" port '
                 "27001: listen tcp 127.0.0.1:27001: bind: address already in use"
             ),
-            AgentProblemKind.PORT,
+            SerfAgentProblemKind.PORT,
             "another process is listening on 127.0.0.1:27001",
         ),
         (
             "==> Error starting RPC listener: listen tcp 127.0.0.1:27101: bind: address already in use",
-            AgentProblemKind.PORT,
+            SerfAgentProblemKind.PORT,
             "another process is listening on 127.0.0.1:27101",
         ),
         (
             "==> Failed to start the Serf agent: listen tcp 10.99.99.99:27009: bind: cannot assign requested address",
-            AgentProblemKind.ADDRESS,
+            SerfAgentProblemKind.ADDRESS,
             "10.99.99.99:27009 is not an address of this host; correct WARRENER_AGENT",
         ),
         (
@@ -74,27 +74,27 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "[ERR] serf: Node name conflicts with another node at 127.0.0.1:27006. Names must be unique! "
                 "(Resolution enabled: true)"
             ),
-            AgentProblemKind.NAME,
+            SerfAgentProblemKind.NAME,
             "the member at 127.0.0.1:27006 has the same name as this one",
         ),
         (
             "[WARN] serf: minority in name conflict resolution, quitting [0 / 0]",
-            AgentProblemKind.NAME,
+            SerfAgentProblemKind.NAME,
             "the pool has kept",
         ),
         (
             "[WARN] memberlist: Refuting a suspect message (from: hare)",
-            AgentProblemKind.SLOW,
+            SerfAgentProblemKind.SLOW,
             "the member hare got no response",
         ),
         (
             "==> Failed to start the Serf agent: Error creating Serf: key size must be 16, 24 or 32 bytes",
-            AgentProblemKind.OTHER,
+            SerfAgentProblemKind.OTHER,
             "Serf reported: Error creating Serf: key size",
         ),
     ],
 )
-def test_error_line_is_translated_to_problem(line: str, error: AgentProblemKind, part: str) -> None:
+def test_error_line_is_translated_to_problem(line: str, error: SerfAgentProblemKind, part: str) -> None:
     problem = parse_agent_problem(f"    {line}")
     assert problem is not None
     assert problem.kind is error

@@ -12,24 +12,24 @@ from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
 from warrener.membership.serf.rpc.models import (
-    MemberEvent,
-    OtherEvent,
-    QueryAck,
-    QueryDone,
-    QueryEvent,
-    QueryResponse,
-    UserEvent,
+    SerfMemberEvent,
+    SerfQueryAck,
+    SerfQueryDone,
+    SerfQueryEvent,
+    SerfQueryResponse,
+    SerfUserEvent,
+    UnknownSerfEvent,
     parse_event,
     parse_members,
     parse_query_record,
     parse_stats,
 )
 from warrener.membership.serf.rpc.protocol import (
-    ResponseBody,
-    ResponseDecoder,
-    ResponseHeader,
     ResponsePart,
     SerfProtocolError,
+    SerfResponseBody,
+    SerfResponseDecoder,
+    SerfResponseHeader,
     decode_text,
     encode_request,
 )
@@ -48,13 +48,13 @@ def pack(*items: object) -> bytes:
 
 
 def members_of(**changes: object) -> object:
-    (body,) = ResponseDecoder().feed(pack({"Members": [{**RAW, **changes}]}))
-    assert isinstance(body, ResponseBody)
+    (body,) = SerfResponseDecoder().feed(pack({"Members": [{**RAW, **changes}]}))
+    assert isinstance(body, SerfResponseBody)
     (member,) = parse_members(body)
     return member
 
 
-headers = st.builds(ResponseHeader, st.integers(0, 2**64 - 1), st.text())
+headers = st.builds(SerfResponseHeader, st.integers(0, 2**64 - 1), st.text())
 values = st.recursive(
     st.none() | st.booleans() | st.integers(0, 2**32) | st.binary(max_size=40),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.binary(max_size=8), inner, max_size=3),
@@ -62,7 +62,7 @@ values = st.recursive(
 )
 field_names = st.binary(max_size=8) | st.sampled_from([b"Seq", b"Error"])
 bodies = st.builds(
-    ResponseBody,
+    SerfResponseBody,
     st.dictionaries(field_names, values, max_size=4).filter(
         lambda fields: not (b"Seq" in fields and b"Error" in fields)
     ),
@@ -70,7 +70,7 @@ bodies = st.builds(
 
 
 def written(part: ResponsePart) -> bytes:
-    if isinstance(part, ResponseHeader):
+    if isinstance(part, SerfResponseHeader):
         return pack({"Seq": part.seq, "Error": part.error})
     return pack(dict(part.fields))
 
@@ -79,36 +79,36 @@ def written(part: ResponsePart) -> bytes:
 def test_decoded_parts_are_same_however_bytes_are_split(parts, cuts):
     raw = b"".join(map(written, parts))
     edges = sorted({0, len(raw), *(cut % (len(raw) + 1) for cut in cuts)})
-    decoder = ResponseDecoder()
+    decoder = SerfResponseDecoder()
     read = [part for start, end in itertools.pairwise(edges) for part in decoder.feed(raw[start:end])]
     assert read == parts
 
 
 def test_response_can_be_fed_byte_by_byte():
     raw = pack({"Seq": 3, "Error": ""}, {"Members": [RAW]})
-    decoder = ResponseDecoder()
+    decoder = SerfResponseDecoder()
     parts = [part for place in range(len(raw)) for part in decoder.feed(raw[place : place + 1])]
-    assert parts[0] == ResponseHeader(3, "")
+    assert parts[0] == SerfResponseHeader(3, "")
     assert parse_members(parts[1])[0].address == "10.0.0.7:7946"
 
 
 @settings(max_examples=case_count(300))
 @given(chunks=st.lists(st.binary(max_size=200), max_size=5))
 def test_arbitrary_bytes_raise_only_protocol_error(chunks):
-    decoder = ResponseDecoder()
+    decoder = SerfResponseDecoder()
     try:
         parts = [part for chunk in chunks for part in decoder.feed(chunk)]
     except SerfProtocolError:
         with pytest.raises(SerfProtocolError):
             decoder.feed(b"")
         return
-    assert all(isinstance(part, ResponseHeader | ResponseBody) for part in parts)
+    assert all(isinstance(part, SerfResponseHeader | SerfResponseBody) for part in parts)
 
 
 @settings(max_examples=case_count(300))
 @given(body=bodies, event=st.sampled_from([b"member-join", b"user", b"query", None]), members=values)
 def test_arbitrary_body_raises_only_protocol_error(body, event, members):
-    unexpected = ResponseBody({**body.fields, b"Event": event, b"Members": members})
+    unexpected = SerfResponseBody({**body.fields, b"Event": event, b"Members": members})
     for read in (parse_event, parse_members, parse_stats):
         with suppress(SerfProtocolError):
             read(unexpected)
@@ -121,12 +121,12 @@ def test_arbitrary_body_raises_only_protocol_error(body, event, members):
 )
 def test_malformed_response_is_rejected(item):
     with pytest.raises(SerfProtocolError, match="the Serf agent sent"):
-        ResponseDecoder().feed(pack(item))
+        SerfResponseDecoder().feed(pack(item))
 
 
 def test_list_with_huge_declared_length_is_rejected_before_allocation():
     with pytest.raises(SerfProtocolError, match="not MessagePack"):
-        ResponseDecoder().feed(b"\xdd\xff\xff\xff\xff")
+        SerfResponseDecoder().feed(b"\xdd\xff\xff\xff\xff")
 
 
 def test_request_is_header_with_optional_body():
@@ -164,26 +164,28 @@ def test_invalid_utf8_stays_readable_and_distinct():
 
 
 def test_nil_is_parsed_as_empty_list():
-    assert parse_members(ResponseBody({b"Members": None})) == ()
+    assert parse_members(SerfResponseBody({b"Members": None})) == ()
 
 
 def test_event_types_are_parsed():
     user = {b"Event": b"user", b"Name": b"deploy", b"Payload": b"\xff", b"LTime": 9, b"Coalesce": False}
-    assert parse_event(ResponseBody(user)) == UserEvent("deploy", b"\xff", 9, coalesce=False)
-    assert parse_event(ResponseBody({b"Event": b"member-reap", b"Members": []})) == MemberEvent("member-reap", ())
+    assert parse_event(SerfResponseBody(user)) == SerfUserEvent("deploy", b"\xff", 9, coalesce=False)
+    assert parse_event(SerfResponseBody({b"Event": b"member-reap", b"Members": []})) == SerfMemberEvent(
+        "member-reap", ()
+    )
     query = {b"Event": b"query", b"ID": 5, b"Name": b"where", b"Payload": b"\xff", b"LTime": 9}
-    assert parse_event(ResponseBody(query)) == QueryEvent(5, "where", b"\xff", 9)
-    assert parse_event(ResponseBody({b"Event": b"burrow", b"ID": 5})) == OtherEvent("burrow")
+    assert parse_event(SerfResponseBody(query)) == SerfQueryEvent(5, "where", b"\xff", 9)
+    assert parse_event(SerfResponseBody({b"Event": b"burrow", b"ID": 5})) == UnknownSerfEvent("burrow")
 
 
 def test_query_record_types_are_parsed():
-    assert parse_query_record(ResponseBody({b"Type": b"ack", b"From": b"hare"})) == QueryAck("hare")
+    assert parse_query_record(SerfResponseBody({b"Type": b"ack", b"From": b"hare"})) == SerfQueryAck("hare")
     assert parse_query_record(
-        ResponseBody({b"Type": b"response", b"From": b"hare", b"Payload": b"\xff"})
-    ) == QueryResponse("hare", b"\xff")
-    assert parse_query_record(ResponseBody({b"Type": b"done"})) == QueryDone()
+        SerfResponseBody({b"Type": b"response", b"From": b"hare", b"Payload": b"\xff"})
+    ) == SerfQueryResponse("hare", b"\xff")
+    assert parse_query_record(SerfResponseBody({b"Type": b"done"})) == SerfQueryDone()
     with pytest.raises(SerfProtocolError):
-        parse_query_record(ResponseBody({b"Type": b"carrot"}))
+        parse_query_record(SerfResponseBody({b"Type": b"carrot"}))
 
 
 def _unpacked(raw: bytes) -> msgpack.Unpacker:

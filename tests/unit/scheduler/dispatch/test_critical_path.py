@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.ids import RunId
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.state import run_times
 

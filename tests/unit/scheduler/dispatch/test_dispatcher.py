@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.task_policy import parse_policy

@@ -21,7 +21,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.limits import LimitRow
-from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener.scheduling.limits import LimitAllocation, parse_limit_uses
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.loop.limit_allocator import (
@@ -134,7 +134,10 @@ class SharedLimitModel:
         one.limits.count(row.limits, -1)
         epochs = {row.shard: one.epochs.get(row.shard, -1)}
         self._write(
-            one, ChangeSet(epochs=epochs, tasks=TaskChanges(updated=[TaskChange(row, TaskState.RUNNING, row.attempt)]))
+            one,
+            ChangeSet(
+                epochs=epochs, tasks=TaskChanges(updated=[ConditionalTaskUpdate(row, TaskState.RUNNING, row.attempt)])
+            ),
         )
 
     def _write(self, one: Scheduler, changes: ChangeSet) -> None:

@@ -13,7 +13,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from tests.support.waiting import wait_until
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.limits import LimitRow
 from warrener.messages.dispatches import Dispatch

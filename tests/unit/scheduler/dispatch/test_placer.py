@@ -12,9 +12,9 @@ import pytest
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from warrener.core.ids import RunId
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import SuspensionRow
+from warrener.db.rows.suspensions import PauseOrDrainRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.placement.strategies import GreedyStrategy
 from warrener_services.scheduler.dispatch import placer
@@ -161,7 +161,7 @@ def test_only_tasks_that_finish_in_time_start_before_planned_drain() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("a")
     now = cluster.first_scheduler.now
-    drain = SuspensionRow("host", "a", "anna", "", now, now + timedelta(seconds=10), now + timedelta(seconds=20))
+    drain = PauseOrDrainRow("host", "a", "anna", "", now, now + timedelta(seconds=10), now + timedelta(seconds=20))
     cluster.first_scheduler.transact(lambda tx: tx.suspensions.set(drain))
     cluster.run_for(1)
     cluster.submit({"long": sleep_job(30, expected_duration=30), "short": sleep_job(3, expected_duration=3)})

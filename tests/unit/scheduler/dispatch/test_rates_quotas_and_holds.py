@@ -12,7 +12,7 @@ from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import case_count, sample
 from warrener.core.ids import RunId
 from warrener.db.rows.limits import LimitHoldRow
-from warrener.scheduling.limits import StartRate
+from warrener.scheduling.limits import StartRateLimit
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ def test_limit_is_not_reserved_needlessly(
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_rate_limit_allows_burst_then_steady_rate(schedulers: int) -> None:
     cluster = ClusterHarness(schedulers)
-    cluster.set_limit("api", rate=StartRate(30, 60, 5))
+    cluster.set_limit("api", rate=StartRateLimit(30, 60, 5))
     cluster.add_worker("a", 50)
     for _ in range(6):
         cluster.submit(sleep_jobs(10, 1, limits="api"))
@@ -105,7 +105,7 @@ def test_rate_limit_allows_burst_then_steady_rate(schedulers: int) -> None:
 
 
 def test_task_waiting_for_rate_token_holds_no_other_limit(cluster: ClusterHarness) -> None:
-    cluster.set_limit("api", rate=StartRate(1, 3600, 1))
+    cluster.set_limit("api", rate=StartRateLimit(1, 3600, 1))
     cluster.submit(sleep_jobs(2, 1, limits=["api", "tape"]), priority=9)
     cluster.submit({"other": sleep_job(1, limits="tape")})
     cluster.run_for(5)

@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.workflow.planning.definition import WorkflowDefinition
 

@@ -8,9 +8,9 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import FailureCause
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
-from warrener.messages.control import MemberInfo, MembershipUpdate, WakeupMessage
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate, SchedulerWakeupMessage
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 
@@ -19,7 +19,7 @@ def test_run_cancelled_before_expansion_finishes_as_cancelled(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = insert_run(harness, {"a": call()})
-    harness.deliver(CancelRunsMessage(owner="me", runs=[run]), WakeupMessage(shards=[0]))
+    harness.deliver(CancelRunsMessage(owner="me", runs=[run]), SchedulerWakeupMessage(shards=[0]))
     harness.advance(seconds=2)
     assert harness.get_run(run).state == RunState.CANCELLED
     assert harness.dispatches == []
@@ -30,7 +30,7 @@ def test_run_cancelled_before_expansion_can_be_retried(harness: SchedulerHarness
     run = insert_run(harness, {"a": call()})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     harness.advance(seconds=2)
@@ -42,7 +42,7 @@ def test_cancel_command_applies_to_run_expanded_in_same_tick(
 ) -> None:
     run = insert_run(harness, {"a": call(), "b": job(needs=["a"])})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.get_run(run).state == RunState.CANCELLED
@@ -96,7 +96,7 @@ def test_cancel_reason_is_recorded_on_each_task(harness: SchedulerHarness, worke
     for one in (run, waiting):
         harness.transact(
             lambda tx, one=one: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(one, "cancel", harness.now, "a wrong sample")]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(one, "cancel", harness.now, "a wrong sample")]))
             )
         )
     harness.advance(seconds=2)
@@ -125,7 +125,8 @@ def test_worker_that_does_not_confirm_cancellation_loses_attempt(harness: Schedu
 def test_unreachable_task_is_cancelled_when_its_lease_expires(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, _ = harness.start_job(worker)
     harness.deliver(
-        MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]), CancelRunsMessage(owner="me", runs=[run])
+        MembershipUpdate(members=[GossipMemberInfo(name="job-a", status="failed")]),
+        CancelRunsMessage(owner="me", runs=[run]),
     )
     assert harness.get_run(run).state == RunState.CANCELLING
     harness.advance(seconds=36)
@@ -176,7 +177,7 @@ def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness,
     harness.deliver(call_worker.report(harness.last_dispatch("b"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "b": TaskState.DISPATCHED, "c": TaskState.WAITING}
@@ -192,7 +193,7 @@ def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness,
 def test_running_run_is_not_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.get_task(run).attempt == 1

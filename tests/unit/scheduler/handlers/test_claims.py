@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.messages.base import decode
-from warrener.messages.dispatches import SchedulerReply
+from warrener.messages.dispatches import SchedulerReplyToWorker
 
 
 def test_short_call_starts_without_claim(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -108,5 +108,7 @@ def test_worker_without_heartbeat_must_return_dispatch_to_queue(harness: Schedul
     harness.deliver(unknown_worker.claim(harness.last_dispatch()))
     harness.advance(seconds=3)
     (answer,) = [item for item in harness.effects.best_effort_messages if item.routing_key == "worker-replies.job-z"]
-    assert [refusal.requeue for refusal in decode(answer.kind, answer.body, SchedulerReply).rejections] == [True]
+    assert [refusal.requeue for refusal in decode(answer.kind, answer.body, SchedulerReplyToWorker).rejections] == [
+        True
+    ]
     assert harness.get_task(run).state is TaskState.DISPATCHED

@@ -9,9 +9,9 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, run_sync
 from warrener.broker.base import MAX_BODY_BYTES
 from warrener.messages.base import decode, encode
-from warrener.messages.dispatches import SchedulerReply
+from warrener.messages.dispatches import SchedulerReplyToWorker
 from warrener.messages.reports import ReportBatch
-from warrener_services.scheduler.handlers.deliveries import split_reports
+from warrener_services.scheduler.handlers.message_decoding import split_reports
 
 
 def test_unauthenticated_submission_becomes_dead_letter(harness: SchedulerHarness) -> None:
@@ -82,7 +82,7 @@ def test_unprocessable_report_is_dead_lettered_individually_and_acknowledged(
     assert len({part.message_id for part in parts}) == 2
     effects = run_sync(harness.store.apply(lambda tx: harness.engine.dead_letter(tx, parts[1], "a fault", harness.now)))
     (answer,) = effects.best_effort_messages
-    (receipt,) = decode(answer.kind, answer.body, SchedulerReply).receipts
+    (receipt,) = decode(answer.kind, answer.body, SchedulerReplyToWorker).receipts
     assert (receipt.ref, receipt.applied) == (two.ref, False)
     assert [message.reason for message in harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))] == [
         "a fault"

@@ -10,10 +10,10 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, make_job_worker, run_sync
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.kinds import TaskKind
-from warrener.db.changes import ChangeSet, WorkerChanges
+from warrener.core.task_kinds import TaskKind
+from warrener.db.changes import ChangeSet, WorkerFailureChanges
 from warrener.messages.dispatches import ClaimGrant
-from warrener.messages.heartbeats import EndedInstance
+from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.fleet.quarantine import INITIAL_QUARANTINE, record_host_failure
 
@@ -84,7 +84,9 @@ def test_host_failure_recorded_since_last_heartbeat_covers_worker_death(
     harness.start_job(worker)
     by_another_scheduler = record_host_failure(None, "w", "its worker w died", harness.now + timedelta(seconds=after_s))
     run_sync(
-        harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[by_another_scheduler]))))
+        harness.store.apply(
+            lambda _: (None, ChangeSet(workers=WorkerFailureChanges(quarantines=[by_another_scheduler])))
+        )
     )
     harness.expire_other_workers(other_worker)
     assert [quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.workers.list_quarantines())] == [
@@ -111,7 +113,7 @@ def restart_worker(harness: SchedulerHarness, name: str, instance_id: str, ended
     worker = harness.workers[name] = make_job_worker(name, instance_id=instance_id, slots=8)
     worker.host = "node"
     harness.now += timedelta(seconds=0.05)
-    instance = EndedInstance(instance_id=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+    instance = EndedWorkerInstance(instance_id=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
     harness.deliver(worker.heartbeat(ended_instances=[instance]))
 
 
@@ -141,7 +143,7 @@ def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarne
     harness.add_workers(worker)
     _, grant = harness.start_job(worker)
     earlier = record_host_failure(None, "node", "its disk is full", harness.now - timedelta(seconds=1))
-    run_sync(harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerChanges(quarantines=[earlier])))))
+    run_sync(harness.store.apply(lambda _: (None, ChangeSet(workers=WorkerFailureChanges(quarantines=[earlier])))))
     harness.advance(seconds=15)
     restart_worker(harness, "w", "b2", "b1", grant)
     assert [quarantine.failure_count for quarantine in harness.transact(lambda tx: tx.workers.list_quarantines())] == [
@@ -169,7 +171,9 @@ def test_restart_counts_once_when_old_and_new_heartbeats_arrive_together(harness
         old.host = new.host = "node"
         harness.add_workers(old)
         _, held = harness.start_job(old)
-        instance = EndedInstance(instance_id=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+        instance = EndedWorkerInstance(
+            instance_id=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token
+        )
         before.append(old.heartbeat(held))
         after.append(new.heartbeat(ended_instances=[instance]))
     harness.now += timedelta(seconds=8)

@@ -8,10 +8,10 @@ import pytest
 
 from tests.support.scheduler_harness import DISPATCH_TIMEOUT, FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FailureCause
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 
@@ -122,7 +122,7 @@ def test_failed_membership_makes_task_unreachable_until_next_heartbeat(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run, grant = harness.start_job(worker)
-    harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]))
+    harness.deliver(MembershipUpdate(members=[GossipMemberInfo(name="job-a", status="failed")]))
     assert harness.get_task(run).state is TaskState.UNREACHABLE
     harness.submit({"b": job()})
     assert harness.last_dispatch().task_name == "a"  # Nothing is dispatched to a host that is presumed dead.
@@ -134,7 +134,7 @@ def test_failed_membership_makes_task_unreachable_until_next_heartbeat(
 
 def test_failed_membership_does_not_shorten_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, _ = harness.start_job(worker)
-    harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]))
+    harness.deliver(MembershipUpdate(members=[GossipMemberInfo(name="job-a", status="failed")]))
     harness.advance(seconds=34)
     assert harness.get_task(run).state is TaskState.UNREACHABLE
     harness.advance(seconds=2)
@@ -148,10 +148,10 @@ def test_false_and_flapping_membership_never_ends_live_attempt(
     run, grant = harness.start_job(worker)
     false_statuses = ("failed", "left", "failed", "alive", "failed", "leaving", "failed", "failed")
     for round_ in range(60):  # Ten minutes, which is twenty lease periods.
-        members = [MemberInfo(name="job-a", status=false_statuses[round_ % len(false_statuses)])]
+        members = [GossipMemberInfo(name="job-a", status=false_statuses[round_ % len(false_statuses)])]
         harness.deliver(MembershipUpdate(members=[] if full and round_ % 5 == 4 else members, is_snapshot=full))
         harness.advance(seconds=9)
-        harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")], is_snapshot=full))
+        harness.deliver(MembershipUpdate(members=[GossipMemberInfo(name="job-a", status="failed")], is_snapshot=full))
         assert harness.get_task(run).state in (TaskState.RUNNING, TaskState.UNREACHABLE)
         harness.advance(seconds=1)
         harness.deliver(worker.heartbeat(grant))
@@ -164,7 +164,7 @@ def test_false_and_flapping_membership_never_ends_live_attempt(
 
 def test_success_reported_while_unreachable_is_applied(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
-    harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]))
+    harness.deliver(MembershipUpdate(members=[GossipMemberInfo(name="job-a", status="failed")]))
     harness.deliver(worker.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 

@@ -18,10 +18,10 @@ from tests.support.scheduler_harness import (
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
-from warrener.messages.heartbeats import EndedInstance
-from warrener.messages.reports import AttemptOutcome, Claim
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.messages.heartbeats import EndedWorkerInstance
+from warrener.messages.reports import AttemptClaim, AttemptOutcome
 
 
 def crash_worker_running(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWorker) -> None:
@@ -64,7 +64,7 @@ def test_manual_retry_of_poison_task_resets_crash_count(harness: SchedulerHarnes
     for number in (1, 2, 3):
         crash_worker_running(harness, "a", number, alive=other_worker)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=1)
     assert [alert.resolved for alert in harness.alerts if alert.kind == "task-poison"] == [False, True]
@@ -73,15 +73,15 @@ def test_manual_retry_of_poison_task_resets_crash_count(harness: SchedulerHarnes
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def start_instance_with(harness: SchedulerHarness, task: str, number: int) -> tuple[FakeWorker, EndedInstance]:
+def start_instance_with(harness: SchedulerHarness, task: str, number: int) -> tuple[FakeWorker, EndedWorkerInstance]:
     """Start a worker instance that holds the task.
 
-    Returns the worker and the `EndedInstance` that its successor would report.
+    Returns the worker and the `EndedWorkerInstance` that its successor would report.
     """
     worker = make_job_worker("one", instance_id=f"b{number}")
     harness.add_workers(worker)
     grant = harness.grant(worker, harness.last_dispatch(task))
-    return worker, EndedInstance(
+    return worker, EndedWorkerInstance(
         run=grant.run, n=grant.n, attempt=grant.attempt, instance_id=worker.instance_id, token=grant.token
     )
 
@@ -102,7 +102,7 @@ def test_direct_call_that_crashed_worker_is_retried_unbatched_with_claim(harness
     harness.crash()
     harness.lose_queues()
     harness.routes.clear()
-    instance = EndedInstance(
+    instance = EndedWorkerInstance(
         run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b1", token=dispatch.token
     )
     restarted = FakeWorker("one", instance_id="b2")
@@ -119,7 +119,7 @@ def crash_instance_running_call(harness: SchedulerHarness, number: int, **more: 
     harness.workers["one"] = worker
     harness.deliver(worker.heartbeat(**more))
     grant = harness.grant(worker, harness.last_dispatch("a"))
-    instance = EndedInstance(
+    instance = EndedWorkerInstance(
         run=grant.run, n=grant.n, attempt=grant.attempt, instance_id=worker.instance_id, token=grant.token
     )
     harness.deliver(FakeWorker("one", instance_id=f"b{number + 1}").heartbeat(ended_instances=[instance], **more))
@@ -204,7 +204,7 @@ def test_repeated_or_forged_late_claims_do_not_isolate_call(harness: SchedulerHa
     harness.deliver(call_worker.heartbeat())
     for attempt in (dispatch.attempt, *range(dispatch.attempt, dispatch.attempt + 9)):
         if attempt != harness.get_task(run).attempt:
-            late = Claim(run=dispatch.run, n=dispatch.n, attempt=attempt, token="0" * 32)
+            late = AttemptClaim(run=dispatch.run, n=dispatch.n, attempt=attempt, token="0" * 32)
             harness.deliver(call_worker.claim(dispatch).model_copy(update={"claims": [late]}))
     harness.dispatches.clear()
     harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() + 1)
@@ -240,7 +240,9 @@ def test_crash_report_requires_token_of_dispatch(harness: SchedulerHarness) -> N
     worker = FakeWorker("one")
     harness.add_workers(worker)
     [dispatch] = harness.dispatches
-    instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b0", token="0" * 32)
+    instance = EndedWorkerInstance(
+        run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b0", token="0" * 32
+    )
     harness.deliver(worker.heartbeat(ended_instances=[instance]))
     assert not harness.engine.state.crashes.by_task
 
@@ -374,7 +376,7 @@ def test_attempt_ended_by_graceful_shutdown_is_not_a_crash(harness: SchedulerHar
         harness.add_workers(worker)
         grant = harness.grant(worker, harness.last_dispatch("a"))
         harness.deliver(worker.heartbeat(grant, state="leaving"))
-        instance = EndedInstance(
+        instance = EndedWorkerInstance(
             run=grant.run,
             n=grant.n,
             attempt=grant.attempt,

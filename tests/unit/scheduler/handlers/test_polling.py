@@ -6,11 +6,11 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.ids import TaskRef
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.submissions import RunSubmission
-from warrener_services.scheduler.handlers import polling
-from warrener_services.scheduler.state.validation import ROW_QUARANTINE_TIME
+from warrener_services.scheduler.handlers import database_polling
+from warrener_services.scheduler.state.corrupt_rows import ROW_QUARANTINE_TIME
 
 
 def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: SchedulerHarness) -> None:
@@ -18,7 +18,7 @@ def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: 
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now) for what in ("pause", "resume")])
+                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now) for what in ("pause", "resume")])
             )
         )
     )
@@ -44,7 +44,7 @@ def test_aging_raises_priority_of_tasks_in_ready_window(harness: SchedulerHarnes
 def test_aging_raises_priority_of_tasks_outside_ready_window(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(polling, "MAX_AGED_PER_POLL", 1)
+    monkeypatch.setattr(database_polling, "MAX_AGED_PER_POLL", 1)
     old = harness.submit({"old": call(deadline="9h")})  # Without a deadline, this task would have its own ready queue.
     harness.advance(seconds=1)
     for number in range(45):

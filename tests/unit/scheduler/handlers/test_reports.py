@@ -9,7 +9,7 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 

@@ -13,11 +13,11 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener_services.scheduler.handlers.polling import POLL_INTERVAL
+from warrener_services.scheduler.handlers.database_polling import POLL_INTERVAL
 
 CHAIN = {"a": call(), "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}), "c": call(needs=["b"]), "d": call()}
 
@@ -25,7 +25,7 @@ CHAIN = {"a": call(), "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"})
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **detail: Any) -> str | None:
     """Send a run command, and return the problem recorded in its audit entry, if any."""
     command = NewRunCommand(run, what, harness.now, "because", json.dumps(detail), "token (ana)")
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
     for _ in range(3):  # One tick for each chunk of a large run, and a last one that finds nothing left to do.
         harness.advance(seconds=2)
     found = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
@@ -83,7 +83,7 @@ def test_large_run_allows_rerun_only_after_it_has_finished(
         assert send_command(harness, run, "skip", tasks=["b"]) == problems[0]
         succeed(harness, call_worker, "d")
         command = NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')
-        harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
         for _ in range(9):
             harness.advance(seconds=1)
     assert harness.get_states(run)["a"] is TaskState.DISPATCHED, "the run has ended"
@@ -162,7 +162,7 @@ def test_rerun_with_active_downstream_task_requires_cancel(harness: SchedulerHar
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(
+                commands=RunCommandChanges(
                     new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"],"cancel":true}')]
                 )
             )
@@ -190,7 +190,7 @@ def test_task_can_finish_in_same_tick_as_its_rerun(harness: SchedulerHarness, ca
         NewRunCommand(run, "skip", harness.now, None, '{"tasks":["b"]}'),
         NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}'),
     ]
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
     harness.now += timedelta(seconds=2)
     fail(harness, call_worker, "a")
     assert harness.get_states(run) == {
@@ -233,7 +233,7 @@ def test_map_starts_no_more_items_while_being_cancelled_for_rerun(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(
+                commands=RunCommandChanges(
                     new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["each"],"cancel":true}')]
                 )
             )
@@ -260,7 +260,7 @@ def test_rerun_waits_for_dependency_that_is_still_being_cancelled(
     assert accepted is not None
     fail(harness, call_worker, "x")
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(accepted, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(accepted, "rerun", harness.now)])))
     )
     harness.advance(seconds=1)
     assert (harness.get_states(accepted)["a"], harness.get_states(accepted)["b"]) == (
@@ -490,7 +490,7 @@ def test_pause_followed_immediately_by_resume_blocks_nothing(harness: SchedulerH
     for what in ("pause", "resume"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
     harness.advance(seconds=1)
@@ -506,7 +506,7 @@ def test_item_started_between_pause_and_resume_continues(harness: SchedulerHarne
     for what in ("rerun", "pause", "resume"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
     harness.now += timedelta(seconds=2)  # The scheduler sees the commands in the same tick as the report.
@@ -541,7 +541,7 @@ def test_cancel_applies_to_tasks_rerun_in_same_tick(harness: SchedulerHarness, c
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now) for what in ("rerun", "cancel")])
+                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now) for what in ("rerun", "cancel")])
             )
         )
     )

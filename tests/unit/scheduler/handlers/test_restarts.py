@@ -10,18 +10,18 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.ids import NO_ATTEMPT
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant
-from warrener.messages.heartbeats import EndedInstance, Heartbeat, LostQueue
+from warrener.messages.heartbeats import DeletedQueueNotice, EndedWorkerInstance, Heartbeat
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
 def make_first_heartbeat(worker: FakeWorker, *held: ClaimGrant, proof: ClaimGrant, instance_id: str) -> Heartbeat:
-    instance = EndedInstance(
+    instance = EndedWorkerInstance(
         run=proof.run, n=proof.n, attempt=proof.attempt, instance_id=instance_id, token=proof.token
     )
     return worker.heartbeat(*held).model_copy(update={"seq": 1, "ended_instances": [instance]})
@@ -117,7 +117,9 @@ def test_repeated_grant_restarts_lease(harness: SchedulerHarness) -> None:
 
 
 def make_lost_queue_heartbeat(worker: FakeWorker, task_queue: str, ago_s: float = 0.0) -> Heartbeat:
-    return worker.heartbeat().model_copy(update={"lost_queues": [LostQueue(task_queue=task_queue, ago_s=ago_s)]})
+    return worker.heartbeat().model_copy(
+        update={"lost_queues": [DeletedQueueNotice(task_queue=task_queue, ago_s=ago_s)]}
+    )
 
 
 def test_lost_queue_report_requeues_only_dispatches_in_that_queue(
@@ -219,7 +221,7 @@ def test_attempt_is_requeued_if_instance_died_before_receiving_first_grant(harne
     harness.deliver(old.heartbeat(detached_jobs=True, needs_instance_token=True))
     run, _ = harness.start_job(old)
     assert old.proof is not None
-    ended_instance = EndedInstance(**NO_ATTEMPT._asdict(), instance_id=old.instance_id, token=old.proof)
+    ended_instance = EndedWorkerInstance(**NO_ATTEMPT._asdict(), instance_id=old.instance_id, token=old.proof)
     harness.deliver(
         new.heartbeat(detached_jobs=True, ended_instances=[ended_instance.model_copy(update={"token": "0" * 32})])
     )
@@ -237,5 +239,5 @@ def test_worker_crashes_do_not_make_batch_system_job_poison(harness: SchedulerHa
         harness.add_workers(instance)
         harness.deliver(instance.heartbeat(detached_jobs=True, needs_instance_token=True, ended_instances=ended))
         harness.grant(instance, harness.last_dispatch("a"))
-        ended = [EndedInstance(**NO_ATTEMPT._asdict(), instance_id=instance.instance_id, token=instance.proof)]
+        ended = [EndedWorkerInstance(**NO_ATTEMPT._asdict(), instance_id=instance.instance_id, token=instance.proof)]
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 5)

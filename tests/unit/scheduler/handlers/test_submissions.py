@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, run_sync
-from warrener.broker.base import MAX_BODY_BYTES, Delivery
+from warrener.broker.base import MAX_BODY_BYTES, BrokerDelivery
 from warrener.core.run_states import RunState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.messages.base import decode
-from warrener.messages.control import WakeupMessage
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitReply
 from warrener_services.scheduler.handlers.submissions import handle_submit
 from warrener_services.scheduler.tick import tick
@@ -87,7 +87,7 @@ def get_reply_keys(harness: SchedulerHarness) -> list[list[str]]:
 
 
 def test_submissions_without_correlation_id_share_one_reply_per_queue(harness: SchedulerHarness) -> None:
-    def request(key: str, queue: str, **more: str) -> Delivery:
+    def request(key: str, queue: str, **more: str) -> BrokerDelivery:
         return harness.make_delivery(
             harness.make_submission({"a": call()}, RunSubmission(key=key)), reply_to=f"replies.{queue}", **more
         )
@@ -123,7 +123,7 @@ def test_overlong_owner_is_truncated_in_events(harness: SchedulerHarness) -> Non
 
 def test_run_inserted_by_gateway_is_started(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = insert_run(harness, {"a": call()})
-    harness.deliver(WakeupMessage(shards=[0]))
+    harness.deliver(SchedulerWakeupMessage(shards=[0]))
     assert harness.get_run(run).tasks == 1
     assert harness.last_dispatch().run == run
 

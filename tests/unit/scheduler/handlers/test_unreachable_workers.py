@@ -7,10 +7,10 @@ from datetime import timedelta
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import SuspensionRow
-from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.dispatches import ClaimGrant
 from warrener_services.scheduler.state.peers import PeerSchedulers
 
@@ -90,11 +90,11 @@ def test_no_alert_for_worker_that_left_is_drained_or_whose_host_failed(
     failing, survivor = two_workers
     drained, cut_off = FakeWorker("job-c", TaskKind.JOB), FakeWorker("job-d", TaskKind.JOB)
     harness.add_workers(drained, cut_off)
-    harness.transact(lambda tx: tx.suspensions.set(SuspensionRow("worker", "job-c", "ada", "", harness.now)))
+    harness.transact(lambda tx: tx.suspensions.set(PauseOrDrainRow("worker", "job-c", "ada", "", harness.now)))
     advance_with_heartbeats(harness, 3, failing, survivor, drained, cut_off)
     harness.deliver(failing.heartbeat(state="leaving"))
     harness.deliver(
-        MembershipUpdate(members=[MemberInfo(name="job-d", status="failed", address="")], is_snapshot=False)
+        MembershipUpdate(members=[GossipMemberInfo(name="job-d", status="failed", address="")], is_snapshot=False)
     )
     advance_with_heartbeats(harness, 40, survivor)
     assert list_lost_alerts(harness) == []
@@ -127,7 +127,9 @@ def test_broker_outage_does_not_mark_workers_as_lost(
 
 
 def send_membership_status(harness: SchedulerHarness, member: str, status: str) -> None:
-    harness.deliver(MembershipUpdate(members=[MemberInfo(name=member, status=status, address="")], is_snapshot=False))
+    harness.deliver(
+        MembershipUpdate(members=[GossipMemberInfo(name=member, status=status, address="")], is_snapshot=False)
+    )
 
 
 @pytest.mark.parametrize(("reconnects_s", "alerts"), [(20, []), (40, [("job-a", False), ("job-a", True)])])

@@ -11,9 +11,9 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.messages.dispatches import ClaimGrant
-from warrener.messages.heartbeats import HeldAttempt
+from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import AttemptOutcome
-from warrener.messages.usage import ProgressReport, RequestedResources, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressReport, RequestedResources, ResourceUsage
 from warrener_services.gateway.queries.runs import (
     build_run_detail,
     build_task_detail,
@@ -26,7 +26,7 @@ HALF = ProgressReport(fraction=0.5, message="epoch 5", remaining_s=60)
 
 
 def with_progress(worker: FakeWorker, grant: ClaimGrant, progress: ProgressReport):
-    held = HeldAttempt(run=grant.run, n=grant.n, attempt=grant.attempt, token=grant.token, progress=progress)
+    held = HeartbeatAttempt(run=grant.run, n=grant.n, attempt=grant.attempt, token=grant.token, progress=progress)
     return worker.heartbeat(attempts=[held])
 
 

@@ -17,17 +17,17 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, force_chunking
 from tests.support.schedules_harness import SCHEDULE_NAME
 from warrener.api.runs import ChangeRunRequest, RerunRequest
-from warrener.api.schedules import BackfillRequest, DeployRequest, TriggerRequest
+from warrener.api.schedules import BackfillRequest, DeployRequest, TriggerRunRequest
 from warrener.core.errors import ConflictError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener_services.gateway import deployments
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes import revisions, run_commands, runs, schedules
+from warrener_services.gateway.routes import run_commands, run_revisions, runs, schedules
 
 T = TypeVar("T")
 
@@ -53,7 +53,7 @@ def trigger(gateway: GatewayContext, key: str) -> RunId:
     async def request() -> RunId:
         writer = asyncio.create_task(gateway.submission_writer.run())
         try:
-            return RunId((await deployments.trigger_run(gateway, SCHEDULE_NAME, TriggerRequest(key=key))).id)
+            return RunId((await deployments.trigger_run(gateway, SCHEDULE_NAME, TriggerRunRequest(key=key))).id)
         finally:
             writer.cancel()
 
@@ -235,7 +235,7 @@ def test_concurrent_reruns_distinguish_queued_refused_and_restarted_runs() -> No
     failed = failed_runs(events_harness, 3, KEYED)
     events_harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(failed[0], "rerun", events_harness.now)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(failed[0], "rerun", events_harness.now)]))
         )
     )  # Another user's retry arrives first.
 
@@ -289,7 +289,7 @@ def test_run_holds_concurrency_key_while_being_reopened_in_chunks(monkeypatch: p
     with force_chunking(monkeypatch):
         events_harness.transact(
             lambda tx: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(large, "rerun", events_harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(large, "rerun", events_harness.now)]))
             )
         )
         events_harness.advance(seconds=1)
@@ -334,11 +334,11 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
         (third, ChangeRunRequest(priority=9, params={"p": 1})),
         (retried, ChangeRunRequest(priority=1)),
     ):
-        call_gateway(events_harness, revisions.change(run, change, events_harness.gateway))
+        call_gateway(events_harness, run_revisions.change(run, change, events_harness.gateway))
     with pytest.raises(ConflictError, match="alter the `concurrency` key"):
         call_gateway(
             events_harness,
-            revisions.change(second, ChangeRunRequest(params={"k": "other"}), events_harness.gateway),
+            run_revisions.change(second, ChangeRunRequest(params={"k": "other"}), events_harness.gateway),
         )
     assert "position in the queue is 1." in why(events_harness, third)
     assert_one_at_a_time(events_harness, [first, third, second, retried])

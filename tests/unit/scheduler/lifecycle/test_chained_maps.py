@@ -11,8 +11,8 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.planning.definition import WorkflowDefinition
 
@@ -59,7 +59,7 @@ def test_failed_item_fails_its_successors_and_retry_runs_only_those(
     assert harness.get_task(run, 3).message == "it needs get, which has failed"
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     dispatches = len(harness.dispatches)
@@ -132,7 +132,7 @@ def test_merge_runs_after_operator_skips_failed_item(harness: SchedulerHarness, 
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get[0]"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get[0]"]}')])
             )
         )
     )
@@ -162,7 +162,7 @@ def test_whole_chain_can_start_after_upstream_item_has_failed(
     for what in ("pause", "resume"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )  # type: ignore[misc]
         harness.advance(seconds=1)
@@ -191,7 +191,7 @@ def test_chain_waits_for_approval_of_its_first_map(harness: SchedulerHarness, ca
         harness.transact(
             lambda tx, what=what, name=name: tx.write(  # type: ignore[misc]
                 ChangeSet(
-                    commands=CommandChanges(
+                    commands=RunCommandChanges(
                         new=[NewRunCommand(run, what, harness.now, None, f'{{"tasks": ["{name}"]}}')]
                     )
                 )
@@ -211,7 +211,7 @@ def test_retry_continues_chain_after_map_failed_fast(harness: SchedulerHarness, 
     finish_call(harness, call_worker, "get[0]", code=1)
     assert (harness.get_states(run)["cut"], harness.get_run(run).state) == (TaskState.UPSTREAM_FAILED, RunState.FAILED)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=1)
     for n in range(3):
@@ -293,7 +293,7 @@ def test_chained_map_fails_if_skipped_map_was_given_non_empty_output(
     detail = json.dumps({"tasks": ["get"], "succeeded": True, "output": output})
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, detail)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, detail)]))
         )
     )
     harness.advance(seconds=1)
@@ -343,7 +343,9 @@ def test_old_items_have_no_effect_when_rerun_map_has_no_items(
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')]))
+            ChangeSet(
+                commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')])
+            )
         )
     )
     harness.advance(seconds=1)
@@ -364,7 +366,9 @@ def test_chain_is_skipped_when_operator_skips_its_first_map(harness: SchedulerHa
     finish_call(harness, call_worker, "get[0]", code=1)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get"]}')]))
+            ChangeSet(
+                commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get"]}')])
+            )
         )
     )
     harness.advance(seconds=1)

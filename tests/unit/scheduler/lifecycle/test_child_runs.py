@@ -13,8 +13,8 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CANCEL_ALL_DETAIL, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener.workflow.loader import load_workflow
@@ -98,7 +98,7 @@ def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call
     assert harness.get_task(run).message == f"its child run {inner} has failed"
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     for _ in range(3):
         harness.advance(seconds=2)
@@ -110,7 +110,7 @@ def test_cancel_propagates_to_child_run(harness: SchedulerHarness, call_worker: 
     run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f"}}}, clean=CLEAN)
     inner = get_child_run(harness, run)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     for _ in range(3):
         harness.advance(seconds=6)
@@ -124,7 +124,7 @@ def test_second_cancel_stops_cleanup_in_child_run(harness: SchedulerHarness, cal
     for detail in (None, CANCEL_ALL_DETAIL):
         harness.transact(
             lambda tx, detail=detail: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now, None, detail)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now, None, detail)]))
             )
         )
         for _ in range(4):
@@ -147,7 +147,7 @@ def test_teardown_of_cancelled_run_waits_for_its_child_runs(harness: SchedulerHa
     harness.advance(seconds=1)
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(accepted.run, "cancel", harness.now, "no")]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(accepted.run, "cancel", harness.now, "no")]))
         )
     )
     for _ in range(3):
@@ -167,7 +167,7 @@ def test_child_run_that_failed_while_paused_resumes_on_retry(
     for what in ("pause", "resume", "rerun"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
         for _ in range(3):
@@ -185,7 +185,7 @@ def test_paused_run_starts_no_child_run(harness: SchedulerHarness, call_worker: 
     for what in ("pause", "resume"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
         harness.advance(seconds=1)
@@ -207,7 +207,7 @@ def test_pause_and_resume_propagate_to_nested_child_runs(harness: SchedulerHarne
     for what in ("pause", "resume"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
         for _ in range(3):
@@ -327,7 +327,7 @@ def test_operator_can_retry_child_run_before_parent_task_retries(
     inner = get_child_run(harness, run)
     finish_task(harness, call_worker, "wash", succeeds=False)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(inner, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(inner, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     if child_finishes_first:
@@ -352,7 +352,7 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     for one in (inner, run):
         harness.transact(
             lambda tx, one=one: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(one, "rerun", harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(one, "rerun", harness.now)]))
             )
         )
         harness.advance(seconds=2)
@@ -363,7 +363,7 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["clean"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["clean"]}')])
             )
         )
     )
@@ -393,7 +393,7 @@ def test_cancel_reaches_child_run_started_in_same_tick(harness: SchedulerHarness
         NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}'),
         NewRunCommand(run, "cancel", harness.now),
     ]
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
     for _ in range(3):
         harness.advance(seconds=10)
     assert [harness.get_run(run).state for run in harness.list_runs()] == [RunState.CANCELLED] * 2

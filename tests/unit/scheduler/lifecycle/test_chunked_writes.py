@@ -15,11 +15,11 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import CancelRunsMessage
-from warrener_services.scheduler.handlers import chunked_writes, commands
-from warrener_services.scheduler.state.runs import ReopenChunk
+from warrener_services.scheduler.handlers import chunked_writes, run_commands
+from warrener_services.scheduler.state.runs import RunReopenChunk
 
 TASKS = {
     "a": call(),
@@ -40,7 +40,7 @@ TASKS = {
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, detail: Mapping[str, Any]) -> None:
     command = NewRunCommand(run, what, harness.now, None, json.dumps(detail))
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
 
 
 def run_to_completion(harness: SchedulerHarness, call_worker: FakeWorker, run: RunId, seed: int) -> None:
@@ -150,13 +150,13 @@ def test_chunks_stay_close_to_byte_limit(
     run = submit_run(harness, {"a": call(), **{f"b{n}": long for n in range(9)}})
     finish_call(harness, call_worker, "a", code=1)
     send_command(harness, run, "rerun", {})
-    monkeypatch.setattr(commands, "LARGE_RUN_TASKS", 0)
+    monkeypatch.setattr(run_commands, "LARGE_RUN_TASKS", 0)
     monkeypatch.setattr(chunked_writes, "CHUNK_BYTES", 1_000)
     harness.advance(seconds=1)
     parts = [
         part.changes.tasks.updated
         for part in harness.engine.state.runs.expansions[run].chunks
-        if isinstance(part, ReopenChunk)
+        if isinstance(part, RunReopenChunk)
     ]
     assert sum(map(len, parts)) == 10
     assert max(sum(len(change.row.spec) for change in part) for part in parts) < 1_500
@@ -299,7 +299,7 @@ def test_cancel_ends_tasks_reopened_by_earlier_chunks(
 ) -> None:
     run = create_finished_run(harness, call_worker, 1)
     before = harness.get_states(run)
-    monkeypatch.setattr(commands, "CANCEL_BATCH_SIZE", 2)
+    monkeypatch.setattr(run_commands, "CANCEL_BATCH_SIZE", 2)
     with force_chunking(monkeypatch):
         send_command(harness, run, "rerun", {"tasks": ["a"]})
         for _ in range(4):

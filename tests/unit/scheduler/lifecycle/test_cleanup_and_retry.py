@@ -12,9 +12,9 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
-from warrener_services.gateway.routes.revisions import get_rescue_file
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener_services.gateway.routes.run_revisions import get_rescue_file
 
 WORK = {"make": call(), "use": call(needs=["make"])}
 CLEANUP = call(cleanup={"of": "make"})
@@ -24,7 +24,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(
+                commands=RunCommandChanges(
                     new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail) if detail else None)]
                 )
             )

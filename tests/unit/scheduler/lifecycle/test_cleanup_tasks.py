@@ -10,8 +10,8 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 
 CLUSTER = {
     "make": call(),
@@ -25,7 +25,7 @@ CLUSTER = {
 def send_command(harness: SchedulerHarness, run: RunId, what: Any, detail: str | None = None) -> None:
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, detail)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, detail)]))
         )
     )
     harness.advance(seconds=1)

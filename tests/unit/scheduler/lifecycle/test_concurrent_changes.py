@@ -13,11 +13,11 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener_services.scheduler.lifecycle import pausing
 
 TOP: dict[str, Any] = {"params": {"x": "old"}, "workflows": {"inner": {"tasks": {"first": call()}}}}
@@ -44,7 +44,7 @@ def send_command(
     """Apply a run command in the same tick as the given messages, and return its recorded problem, if any."""
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]))
         )
     )
     harness.now += timedelta(seconds=1)
@@ -220,7 +220,7 @@ def test_map_skipped_and_rerun_in_one_tick_still_runs_its_items(
     run = start(harness, {"m": call(for_each=[1, 2])})
     finish_call(harness, call_worker, "m[0]", code=1)
     skip = NewRunCommand(run, "skip", harness.now, None, '{"tasks": ["m"], "succeeded": true}')
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[skip]))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[skip]))))
     failure = call_worker.report(harness.last_dispatch("m[1]"), AttemptOutcome.FAILED, cause=FailureCause.ERROR)
     assert not send_command(harness, run, "rerun", failure, tasks=["m"])
     finish_call(harness, call_worker, "m[0]")
@@ -253,7 +253,7 @@ def test_batches_of_pause_and_resume_are_applied_in_consecutive_ticks(harness: S
     for what, state in (("pause", TaskState.WAITING), ("resume", TaskState.READY)):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
         harness.now += timedelta(seconds=1)

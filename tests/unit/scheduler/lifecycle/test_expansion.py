@@ -15,7 +15,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage
-from warrener_services.scheduler.handlers import commands
+from warrener_services.scheduler.handlers import run_commands
 from warrener_services.scheduler.lifecycle import expansion as parts
 
 
@@ -24,7 +24,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lower the size thresholds so that a run with a few tasks counts as large."""
     monkeypatch.setattr(parts, "LARGE_RUN_TASKS", 5)
     monkeypatch.setattr(parts, "CHUNK_ROWS", 4)
-    monkeypatch.setattr(commands, "CANCEL_BATCH_SIZE", 3)
+    monkeypatch.setattr(run_commands, "CANCEL_BATCH_SIZE", 3)
 
 
 def make_random_tasks(size: int) -> dict[str, object]:

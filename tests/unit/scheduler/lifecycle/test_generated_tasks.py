@@ -11,8 +11,8 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 
 PLANNED: dict[str, Any] = {
     "plan": call(generates_tasks=True),
@@ -52,7 +52,7 @@ def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: 
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["plan"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["plan"]}')])
             )
         )
     )
@@ -99,7 +99,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     """Send a run command, and return its recorded problem, or an empty string if it was applied."""
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]))
         )
     )
     harness.advance(seconds=1)

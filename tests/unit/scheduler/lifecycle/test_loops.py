@@ -10,8 +10,8 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.planning.definition import WorkflowDefinition
 
@@ -46,7 +46,7 @@ def test_task_fails_if_until_condition_never_becomes_true(harness: SchedulerHarn
     assert harness.get_task(run).message == "its `until` condition is still false after 4 iterations: output > 5"
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.last_dispatch("refine").body["args"] == {"n": 1, "last": 0}
@@ -65,7 +65,7 @@ def test_when_condition_is_evaluated_only_before_first_iteration_and_on_rerun(
     detail = '{"tasks":["a"]}'
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, detail)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, detail)]))
         )
     )
     harness.advance(seconds=2)
@@ -97,7 +97,9 @@ def test_approval_is_requested_only_once(harness: SchedulerHarness, call_worker:
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["again"]}')])
+                commands=RunCommandChanges(
+                    new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["again"]}')]
+                )
             )
         )
     )
@@ -114,7 +116,7 @@ def test_cancelled_loop_does_not_succeed_when_one_iteration_succeeds(
     run = submit_run(harness, {"refine": REFINE})
     harness.advance(seconds=1)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "refine", output=1)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.errors import FailureCause
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.core.task_kinds import TaskKind
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
 
@@ -65,7 +65,7 @@ def test_run_leaves_lost_site_when_rerun_from_start(harness: SchedulerHarness) -
         harness.transact(
             lambda tx, task_name=task_name: tx.write(
                 ChangeSet(
-                    commands=CommandChanges(
+                    commands=RunCommandChanges(
                         new=[NewRunCommand(run, "rerun", harness.now, None, f'{{"tasks":["{task_name}"]}}')]
                     )
                 )
@@ -88,7 +88,7 @@ def test_retried_run_returns_to_its_site(harness: SchedulerHarness) -> None:
     )
     assert harness.engine.state.runs.sites == {}
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.routes[-1] == ("worker.job-n", ["a"], True)

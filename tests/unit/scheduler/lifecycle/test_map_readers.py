@@ -15,20 +15,20 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from tests.support.transfers import open_transfers
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
-from warrener.fs.site import SiteLayout
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.worker.attempt_runner import discard_log
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.map_items import MAX_ITEM_FILE_BYTES
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.scheduler.lifecycle import map_readers
+from warrener_services.scheduler.lifecycle import map_item_readers
 
 ITEM = {"args": {"x": "{{ item }}"}}
 FILE = {"lines": "names", "made_by": "list"}
@@ -55,7 +55,7 @@ class MapReaderRun:
     def read_page(self) -> ReportBatch:
         dispatch = self.harness.last_dispatch("each[]")
         grant = self.harness.grant(self.stager, dispatch)
-        assignment = Assignment(dispatch, self.site, grant.token, self.stager.instance_id, None, discard_log)
+        assignment = AssignedAttempt(dispatch, self.site, grant.token, self.stager.instance_id, None, discard_log)
         try:
             return self.stager.report(
                 grant, output=asyncio.run(StageExecutor(open_transfers(assignment.site)).execute(assignment))
@@ -71,7 +71,7 @@ class MapReaderRun:
 
     def send_command(self, what: CommandAction, **detail: Any) -> str | None:
         command = NewRunCommand(self.run, what, self.harness.now, None, json.dumps(detail))
-        self.harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+        self.harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
         for _ in range(3):
             self.harness.add_workers(self.call_worker, self.stager)
             self.harness.advance(seconds=1)
@@ -318,7 +318,7 @@ def test_finally_map_rereads_file_after_its_writer_is_rerun(reading: MapReaderRu
 
 
 def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(map_readers, "_MAX_STORED_BYTES", 20_000)
+    monkeypatch.setattr(map_item_readers, "_MAX_STORED_BYTES", 20_000)
     reading.begin("a")
     for _ in range(3):
         grant = reading.harness.grant(reading.stager, reading.harness.last_dispatch("each[]"))

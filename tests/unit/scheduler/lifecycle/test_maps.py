@@ -12,8 +12,8 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.maps import MAX_ITEMS_PER_TICK, MIN_ACTIVE_ITEMS
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -246,7 +246,7 @@ def test_map_continues_after_scheduler_crash(harness: SchedulerHarness, call_wor
 def test_cancelling_run_ends_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start_run(harness, {"each": call(for_each={"over": [*range(9)], "max_parallel": 2}, **ITEM)})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     harness.advance(seconds=1)
     harness.advance(seconds=10)  # Direct calls get a short time to finish before they count as cancelled.
@@ -262,7 +262,7 @@ def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness,
         finish_task(harness, call_worker, f"each[{n}]", output=n, succeeds=succeeds)
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {
@@ -285,7 +285,7 @@ def test_map_waits_for_all_items_after_operator_skips_or_reruns_one(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["each[0]"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["each[0]"]}')])
             )
         )
     )
@@ -307,7 +307,9 @@ def test_retry_ignores_items_of_earlier_list(harness: SchedulerHarness, call_wor
         command = ("rerun", '{"tasks":["a"]}') if failing == 0 else ("rerun", None)
         harness.transact(
             lambda tx, command=command: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, command[0], harness.now, None, command[1])]))
+                ChangeSet(
+                    commands=RunCommandChanges(new=[NewRunCommand(run, command[0], harness.now, None, command[1])])
+                )
             )
         )
         harness.advance(seconds=2)
@@ -322,7 +324,7 @@ def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, 
     description = harness.get_task(run, 2).message
     harness.dispatches.clear()
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert (harness.get_run(run).state, harness.get_task(run, 2).message, harness.dispatches) == (
@@ -342,7 +344,9 @@ def test_rerun_of_succeeded_map_runs_all_items_again(harness: SchedulerHarness, 
         harness.transact(
             lambda tx: tx.write(
                 ChangeSet(
-                    commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["each"]}')])
+                    commands=RunCommandChanges(
+                        new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["each"]}')]
+                    )
                 )
             )
         )
@@ -359,7 +363,7 @@ def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, ca
     detail = '{"tasks":["each"],"succeeded":true,"output":[9]}'
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, detail)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, detail)]))
         )
     )
     harness.advance(seconds=2)
@@ -392,7 +396,7 @@ def test_oversized_combined_outputs_fail_consumer_without_being_read(
     )
     for n in range(9):
         finish_task(harness, call_worker, f"each[{n}]", output="x" * 60_000)
-    monkeypatch.setattr("warrener.db.queries.maps.MapQueries.list_item_results", None)
+    monkeypatch.setattr("warrener.db.queries.map_tasks.MapTaskQueries.list_item_results", None)
     finish_task(harness, call_worker, "each[9]")
     assert harness.get_states(run)["all"] is TaskState.FAILED
     assert str(harness.get_task(run, 1).message).startswith("the outputs of the 10 items of 'each' have 540,")

@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, insert_run
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 
 STAGE = {"stage": [{"from": "file:///data/", "to": "in/"}]}

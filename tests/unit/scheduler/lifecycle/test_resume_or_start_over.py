@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, job
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 
 INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
 PROGRESS = {"progress": {"fraction": 0.5, "message": "half"}}

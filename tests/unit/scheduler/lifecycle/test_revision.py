@@ -11,12 +11,12 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.workflow.planning import map_items
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 
@@ -44,7 +44,7 @@ def revise(
         rows, more = [build_definition_row(definition, harness.now)], {"digest": definition.digest, **more}
     command = NewRunCommand(run, what, harness.now, None, json.dumps(more), "me")
     harness.transact(
-        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=rows), commands=CommandChanges(new=[command])))
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=rows), commands=RunCommandChanges(new=[command])))
     )
     harness.advance(seconds=1)
     audit_entry = harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1]
@@ -196,7 +196,7 @@ def test_rescue_does_not_repeat_tasks_completed_by_earlier_run(
     detail = json.dumps({"done": {"first": 1, "second": 2, "gone": 3}})
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
         )
     )
     for _ in range(3):
@@ -274,7 +274,7 @@ def test_task_rerun_after_change_uses_new_spec(harness: SchedulerHarness, call_w
     finish_call(harness, call_worker, "first", code=1)
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=1)
     assert harness.last_dispatch("first").body["args"] == {"x": 2}
@@ -300,7 +300,7 @@ def test_two_simultaneous_changes_are_applied_in_order(harness: SchedulerHarness
             )
         )  # type: ignore[misc]
     commands = [NewRunCommand(run, "change", harness.now, None, json.dumps({"digest": digest})) for digest in digests]
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=commands))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
     harness.advance(seconds=1)
     harness.advance(seconds=1)
     succeed(harness, call_worker, "first", "second", "third")
@@ -390,7 +390,7 @@ def test_map_can_become_plain_task_and_vice_versa(harness: SchedulerHarness, cal
     assert not revise(harness, run, "rerun", plain)
     finish_call(harness, call_worker, "a", code=1)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a", code=1)
@@ -436,7 +436,7 @@ def test_added_cleanup_runs_after_its_task_is_cancelled(harness: SchedulerHarnes
     run = submit_run(harness, {"make": call()}, params=PARAMS)
     assert not revise(harness, run, "add", {"make": call(), "drop": call(cleanup={"of": "make"})})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     for _ in range(2):
         harness.advance(seconds=6)
@@ -451,7 +451,7 @@ def test_task_waiting_for_rerun_uses_new_spec(harness: SchedulerHarness, call_wo
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["first"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["first"]}')])
             )
         )
     )
@@ -483,7 +483,7 @@ def test_completed_tasks_do_not_start_while_run_waits_for_rescue(
     detail = json.dumps({"done": {"get": [3, 4], "ask": {"x": 5}}})
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, detail)]))
         )
     )
     harness.advance(seconds=1)
@@ -502,7 +502,9 @@ def test_rescued_task_stays_done_when_its_dependency_runs_again(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "rescue", harness.now, None, '{"done": {"done": 1}}')])
+                commands=RunCommandChanges(
+                    new=[NewRunCommand(run, "rescue", harness.now, None, '{"done": {"done": 1}}')]
+                )
             )
         )
     )
@@ -517,7 +519,7 @@ def test_rescued_task_stays_done_when_its_dependency_runs_again(
 def rescue(harness: SchedulerHarness, tasks: dict[str, Any], done: dict[str, Any], **top: Any) -> RunId:
     run = insert_run(harness, tasks, paused=True, **top)
     command = NewRunCommand(run, "rescue", harness.now, None, json.dumps({"done": done}))
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
     for _ in range(4):
         harness.advance(seconds=1)
     return run

@@ -20,8 +20,8 @@ from tests.support.scheduler_harness import (
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -81,7 +81,7 @@ def test_repaired_finally_task_can_be_retried(
         finish_call(harness, call_worker, name)
     write(valid_value)
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "last")
@@ -114,7 +114,9 @@ def test_finally_tasks_run_again_when_run_is_reopened(
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["first"]}')]))
+            ChangeSet(
+                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["first"]}')])
+            )
         )
     )
     harness.advance(seconds=2)
@@ -140,7 +142,7 @@ def test_finally_tasks_run_after_paused_run_is_cancelled(harness: SchedulerHarne
     for what in ("pause", "cancel"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
         harness.advance(seconds=1)
@@ -157,7 +159,7 @@ def test_finally_tasks_still_wait_for_other_tasks_if_one_is_skipped(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["tidy"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["tidy"]}')])
             )
         )
     )
@@ -174,7 +176,7 @@ def test_finally_tasks_run_even_if_run_is_cancelled_at_start(
 ) -> None:
     run = insert_run(harness, LAST, **{"finally": ["tidy", "tell"]})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "tidy")
@@ -247,7 +249,7 @@ def test_failure_stops_run_again_after_retry(harness: SchedulerHarness, call_wor
         harness.advance(seconds=1)
         assert harness.get_states(run) == {"a": TaskState.FAILED, "b": TaskState.CANCELLED}
         harness.transact(
-            lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+            lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
         )
         harness.advance(seconds=2)
 
@@ -284,14 +286,14 @@ def test_retry_clears_earlier_abort(harness: SchedulerHarness, call_worker: Fake
     harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
     finish_call(harness, call_worker, "a", code=code)
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "a", code=3 - code)
@@ -318,7 +320,7 @@ def test_task_waits_for_approval(harness: SchedulerHarness, call_worker: FakeWor
     harness.advance(hours=9)
     assert harness.get_states(run) == {"ship": TaskState.DEFERRED}
     command = NewRunCommand(run, answer, harness.now, "as agreed", json.dumps({"tasks": ["ship"]}), "token (ana)")
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[command]))))
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
     harness.advance(seconds=2)
     if answer == "approve":
         harness.deliver(call_worker.heartbeat())
@@ -349,7 +351,7 @@ def test_every_task_type_waits_once_for_delay_and_then_for_approval(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks":["t"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks":["t"]}')])
             )
         )
     )
@@ -372,7 +374,7 @@ def test_approval_answer_becomes_task_output(harness: SchedulerHarness, call_wor
     detail = json.dumps({"tasks": ["ask"], "answer": {"limit": 3, "note": ""}})
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, detail)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, detail)]))
         )
     )
     harness.advance(seconds=1)
@@ -458,7 +460,7 @@ def test_map_can_be_teardown_of_cancelled_run(
     run = submit_run(harness, {"a": call(), "b": call(needs=["a"]), "last": call(for_each=[1, 2], **last)}, **top)
     finish_call(harness, call_worker, "a")
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     for _ in range(3):
         harness.advance(seconds=6)
@@ -479,7 +481,9 @@ def test_cleanup_waits_for_items_that_are_still_stopping(harness: SchedulerHarne
     harness.advance(seconds=1)
     grants = [harness.grant(worker, harness.last_dispatch(f"each[{n}]")) for n in range(2)]
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now, "no")])))
+        lambda tx: tx.write(
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now, "no")]))
+        )
     )
     harness.advance(seconds=1)
     for grant in grants:
@@ -503,7 +507,7 @@ def test_cleanup_corrupted_during_cancel_fails_and_run_finishes(harness: Schedul
     run = submit_run(harness, {"a": job(), "last": job(cleanup={"of": "a"})})
     grant = harness.grant(worker, harness.last_dispatch("a"))
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     harness.advance(seconds=1)
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE n = 1"))

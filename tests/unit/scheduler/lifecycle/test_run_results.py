@@ -11,10 +11,10 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 
 RESULT_ARGS = {"went": "{{ [run.state, run.failed, run.cancelled, run.aborted, tasks.a.state] }}"}
 SUCCEEDED_RESULT, FAILED_RESULT = ["succeeded", 0, 0, False, "succeeded"], ["failed", 1, 0, False, "failed"]
@@ -41,7 +41,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(
+                commands=RunCommandChanges(
                     new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail) if detail else None)]
                 )
             )

@@ -13,10 +13,10 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 
 PARAMS = {"x": "old"}
 ARGS = {"x": "{{ params.x }}", "item": "{{ item }}"}
@@ -41,7 +41,7 @@ def send_command(
         lambda tx: tx.write(
             ChangeSet(
                 runs=RunChanges(definitions=rows),
-                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]),
+                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))]),
             )
         )
     )

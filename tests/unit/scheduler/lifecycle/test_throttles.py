@@ -11,8 +11,8 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -109,7 +109,7 @@ def test_large_throttled_run_resumes_after_pause_and_handles_next_command(
     for what in ("pause", "resume", "pause"):
         harness.transact(
             lambda tx, what=what: tx.write(
-                ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)]))
+                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)]))
             )
         )
         harness.advance(seconds=1)
@@ -172,7 +172,7 @@ def test_max_parallel_of_each_map_also_limits_retried_items(
     finish_items(AttemptOutcome.FAILED, cause=FailureCause.ERROR)
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     finish_items(AttemptOutcome.SUCCEEDED)
     assert harness.get_run(run).state == RunState.SUCCEEDED

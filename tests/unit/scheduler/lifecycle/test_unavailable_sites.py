@@ -11,11 +11,11 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, submit_run
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 
 AFTER_S, LONG_S = 30, 60
 PAIR = {"a": job(), "b": job(needs=["a"])}
@@ -57,7 +57,7 @@ class Sites:
 
     def send_command(self, run: RunId, what: CommandAction) -> None:
         self.harness.transact(
-            lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, self.harness.now)])))
+            lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, self.harness.now)])))
         )
 
 
@@ -130,7 +130,7 @@ def test_cancelled_run_finishes_even_if_site_of_its_cleanup_is_lost(harness: Sch
 def test_poll_checks_few_runs_and_waiting_runs_do_not_block_others(
     harness: SchedulerHarness, sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.scheduler.lifecycle.sites.RUNS_PER_POLL", 1)
+    monkeypatch.setattr("warrener_services.scheduler.lifecycle.site_pinning.RUNS_PER_POLL", 1)
     runs, failed = [], set()
     for on_site_lost in ("wait", "fail", "fail"):
         runs.append(harness.submit({"a": job(), "b": job(needs=["a"], on_site_lost=on_site_lost)}))

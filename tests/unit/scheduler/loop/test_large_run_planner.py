@@ -11,19 +11,19 @@ from tests.support.waiting import wait_until
 from warrener.core.clock import SystemClock
 from warrener.core.ids import RunId
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner
-from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningJob
-from warrener_services.scheduler.state.runs import ChunkedExpansion, ExpansionChunk
+from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, RunPlanningJob
+from warrener_services.scheduler.state.runs import ChunkedRunExpansion, ExpansionChunk
 
 
 @asynccontextmanager
-async def abort_planning(_: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
+async def abort_planning(_: RunPlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
     raise PlanningAbortedError("it was killed")
     yield
 
 
 async def test_alert_for_dead_planning_process_does_not_blame_database(harness: SchedulerHarness) -> None:
     run, expansions = RunId("d1zpmjh0g7qbnmez"), harness.engine.state.runs.expansions
-    expansions[run] = ChunkedExpansion()
+    expansions[run] = ChunkedRunExpansion()
     large_runs = LargeRunPlanner(harness.engine, abort_planning, SystemClock(), lambda: None)
     large_runs.request(run)
     planner_task = asyncio.create_task(large_runs.run())

@@ -12,7 +12,7 @@ from tests.support.scheduler_harness import memory_store
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.runs import DefinitionRow
+from warrener.db.rows.runs import WorkflowDefinitionRow
 from warrener.maintenance.archive import ArchiveWriter
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy
 
@@ -24,7 +24,7 @@ async def test_unused_definition_is_deleted_by_leader_of_first_shard(
     policy = RetentionPolicy(run_retention={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[stored])
     with memory_store() as store:
         await store.migrate(shards=4)
-        unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
+        unused = WorkflowDefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
         await RetentionCleaner(store, SystemClock(), lambda _: policy).purge({shard: 0})
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is is_retained
@@ -46,7 +46,7 @@ async def test_retention_uses_database_configuration_before_gossip_delivers_it(
     )
     with memory_store() as store:
         await store.migrate(shards=4)
-        unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
+        unused = WorkflowDefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
         await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
         await RetentionCleaner(store, SystemClock(), policy).purge({0: 0})

@@ -12,24 +12,24 @@ from typing import Any, cast
 import pytest
 
 from tests.support.scheduler_harness import SchedulerHarness
-from warrener.broker.base import Delivery
+from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import FencedError, StoreRejectedError, StoreUnavailableError
-from warrener_services.scheduler.engine import TickEffects
+from warrener_services.scheduler.engine import PostCommitActions
 from warrener_services.scheduler.loop import tick_loop
-from warrener_services.scheduler.loop.input_buffer import InputBuffer
+from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 
 FIRST, SECOND = (
-    Delivery("q", "", "", "", name.encode(), name, False, 4, None, None, {}, None) for name in ("first", "second")
+    BrokerDelivery("q", "", "", "", name.encode(), name, False, 4, None, None, {}, None) for name in ("first", "second")
 )
 
 
 class _FakeInputBuffer:
     """An input buffer that returns one delivery per round."""
 
-    def __init__(self, *waiting: Delivery) -> None:
+    def __init__(self, *waiting: BrokerDelivery) -> None:
         self.waiting = list(waiting)
-        self.settled: list[Delivery] = []
+        self.settled: list[BrokerDelivery] = []
         self.second_round = asyncio.Event()
 
     is_urgent = False
@@ -37,13 +37,13 @@ class _FakeInputBuffer:
     def __len__(self) -> int:
         return len(self.waiting)
 
-    def take_batch(self, limit: int, _light_bytes: int = 0) -> list[Delivery]:
+    def take_batch(self, limit: int, _light_bytes: int = 0) -> list[BrokerDelivery]:
         picked, self.waiting = self.waiting[:1], self.waiting[1:]
         if SECOND in picked:
             self.second_round.set()
         return picked if limit else []
 
-    async def ack(self, deliveries: list[Delivery]) -> None:
+    async def ack(self, deliveries: list[BrokerDelivery]) -> None:
         self.settled += deliveries
 
 
@@ -52,7 +52,7 @@ class _Store:
 
     def __init__(self, buffer: _FakeInputBuffer) -> None:
         self._buffer = buffer
-        self.applied: list[list[Delivery]] = []
+        self.applied: list[list[BrokerDelivery]] = []
         self.state_is_ahead = self.used_uncommitted_state = False
 
     async def transact(self, _work: Any) -> None: ...
@@ -65,19 +65,19 @@ class _Store:
             await self._buffer.second_round.wait()
             self.state_is_ahead = True
             raise RuntimeError("the write failed")
-        return TickEffects()
+        return PostCommitActions()
 
 
 class _HangingInputBuffer(_FakeInputBuffer):
     """An input buffer that hangs forever when it acknowledges deliveries."""
 
-    async def ack(self, deliveries: list[Delivery]) -> None:
+    async def ack(self, deliveries: list[BrokerDelivery]) -> None:
         if deliveries:
             await asyncio.Event().wait()
 
 
 def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event) -> Any:
-    def tick(_tx: object, deliveries: list[Delivery], *_: object, **__: object) -> Any:
+    def tick(_tx: object, deliveries: list[BrokerDelivery], *_: object, **__: object) -> Any:
         return SimpleNamespace(seen=list(deliveries)), None
 
     async def load() -> None:
@@ -161,7 +161,7 @@ async def test_scheduler_that_lost_its_shards_quarantines_no_row(harness: Schedu
 async def test_batch_is_retried_whole_after_duplicate_key_conflict(refusals: int, ticks: list[int]) -> None:
     tick_loop_under_test, tried = make_tick_loop(_Store(_FakeInputBuffer()), _FakeInputBuffer(), asyncio.Event()), []
 
-    async def tick(deliveries: list[Delivery], **_: object) -> None:
+    async def tick(deliveries: list[BrokerDelivery], **_: object) -> None:
         tried.append(len(deliveries))
         if len(tried) <= refusals:
             raise StoreRejectedError("duplicate key")
@@ -173,17 +173,17 @@ async def test_batch_is_retried_whole_after_duplicate_key_conflict(refusals: int
 
 
 async def test_postponed_submission_is_acknowledged_by_next_tick() -> None:
-    settled: list[list[Delivery]] = []
+    settled: list[list[BrokerDelivery]] = []
 
-    async def settle(deliveries: Iterable[Delivery]) -> None:
+    async def settle(deliveries: Iterable[BrokerDelivery]) -> None:
         settled.append(list(deliveries))
 
-    async def apply(work: Any) -> TickEffects:
+    async def apply(work: Any) -> PostCommitActions:
         seen = work(None)[0].seen
-        return TickEffects(postponed=[item for item in seen if item is SECOND and FIRST in seen])
+        return PostCommitActions(postponed=[item for item in seen if item is SECOND and FIRST in seen])
 
     updates, until = asyncio.Event(), asyncio.Event()
-    submissions = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
+    submissions = IncomingMessageBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
     submissions.add([FIRST, SECOND])
     updates.set()
     tick_loop_under_test = make_tick_loop(
@@ -201,19 +201,19 @@ async def test_postponed_submission_is_acknowledged_by_next_tick() -> None:
 
 
 async def test_only_urgent_submission_starts_overlapping_round_under_urgent_load() -> None:
-    started: list[list[Delivery]] = []
+    started: list[list[BrokerDelivery]] = []
     written, updates, until = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
-    async def apply(work: Any) -> TickEffects:
+    async def apply(work: Any) -> PostCommitActions:
         started.append(work(None)[0].seen)
         updates.set()
         await written.wait()
-        return TickEffects()
+        return PostCommitActions()
 
     async def settle(_: object) -> None: ...
 
     urgent, another = replace(FIRST, priority=9), replace(SECOND, priority=9)
-    submissions = InputBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
+    submissions = IncomingMessageBuffer(cast("Any", SimpleNamespace(ack=settle)), updates)
     submissions.add([urgent])
     updates.set()
     tick_loop_under_test = make_tick_loop(

@@ -9,7 +9,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SCHEDULE_NAME, SchedulesHarness
-from warrener.api.base import ActorRequest
+from warrener.api.base import AttributedRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener_services.gateway.routes import schedules as routes
 
@@ -98,7 +98,7 @@ def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: 
 
 def test_backfill_is_cancelled_when_workflow_is_undeployed(schedules_harness: SchedulesHarness) -> None:
     backfill = schedules_harness.backfill("2025-01-01", "2025-01-09")
-    run_sync(routes.undeploy(SCHEDULE_NAME, ActorRequest(), schedules_harness.gateway))
+    run_sync(routes.undeploy(SCHEDULE_NAME, AttributedRequest(), schedules_harness.gateway))
     schedules_harness.advance_to("2025-03-20T00:00Z")
     assert (schedules_harness.list_occurrences(), schedules_harness.get_backfill(backfill).state) == ([], "cancelled")
 

@@ -73,7 +73,7 @@ def test_utc_date_in_zoned_schedule_warns_and_suggests_zoned_expression(schedule
 def test_occurrence_does_not_query_run_times_separately(
     schedules_harness: SchedulesHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener.db.queries.tasks.RunTimeQueries.get_means", None)
+    monkeypatch.setattr("warrener.db.queries.tasks.TaskDurationQueries.get_means", None)
     schedules_harness.deploy(MINUTELY)
     schedules_harness.advance_to("11:59:59.5")
     schedules_harness.advance_to("12:00:07")

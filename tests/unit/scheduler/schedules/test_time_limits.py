@@ -10,17 +10,17 @@ import pytest
 from tests.support.scheduler_harness import START, FakeWorker, SchedulerHarness, call, job, make_job_worker
 from tests.support.schedules_harness import SchedulesHarness
 from warrener.core.ids import RunId
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener_services.gossip.alerting.delays import DeadlinePredictor
+from warrener_services.gossip.alerting.delay_alerts import DeadlinePredictor
 
 HOUR = timedelta(hours=1)
 
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction) -> None:
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, what, harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now)])))
     )
     advance_with_heartbeats(harness, seconds=1)
     advance_with_heartbeats(harness, seconds=1)

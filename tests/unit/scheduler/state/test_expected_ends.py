@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.scheduling.credit import FREE_SOON_WINDOW
-from warrener_services.scheduler.state.run_times import ExpectedEndTracker, compute_expected_end
+from warrener.scheduling.dispatch_credit import FREE_SOON_WINDOW
+from warrener_services.scheduler.state.run_times import TaskEndTimeTracker, compute_expected_end
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 
@@ -26,7 +26,7 @@ def ref(n: int) -> TaskRef:
 def test_counts_in_flight_tasks_expected_to_finish_about_now(
     seconds: list[float], finished: set[int], steps: list[float]
 ) -> None:
-    tracker, now = ExpectedEndTracker(), NOW
+    tracker, now = TaskEndTimeTracker(), NOW
     in_flight = {ref(n) for n in range(len(seconds))}
     for n, duration_s in enumerate(seconds):
         tracker.add(ref(n), compute_expected_end(NOW, duration_s), in_flight, len(in_flight))
@@ -39,7 +39,7 @@ def test_counts_in_flight_tasks_expected_to_finish_about_now(
 
 
 def test_tasks_that_finish_early_do_not_stay_in_memory() -> None:
-    tracker = ExpectedEndTracker()
+    tracker = TaskEndTimeTracker()
     for n in range(20_000):
         tracker.add(ref(n), compute_expected_end(NOW, 3600), {ref(n)}, 1)
     assert len(tracker) <= 1_002

@@ -10,9 +10,9 @@ from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener_services.scheduler.state.attempts import Attempts
+from warrener_services.scheduler.state.attempts import InFlightAttempts
+from warrener_services.scheduler.state.schedule_poll_timer import LOOKAHEAD, SchedulePollTimer
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
-from warrener_services.scheduler.state.schedules import LOOKAHEAD, ScheduleTimer
 
 RUN = RunId("d1zpagaeg9nc67d8")
 JOB = TaskQueue("job")
@@ -20,7 +20,7 @@ KEY = SchedulingKey(JOB, task_class="urgent", need=ResourceVector(2, 0, 0, 1), r
 
 
 def test_removing_an_attempt_undoes_all_of_its_counts() -> None:
-    attempts = Attempts()
+    attempts = InFlightAttempts()
     row = make_task_row(RUN, scheduling_key=KEY, state=TaskState.RUNNING, worker="w", slots=2)
     attempts.add(row)
     assert (attempts.used_slots, attempts.queue_loads[JOB].classes["urgent"]) == ({"w": 2}, 2)
@@ -31,7 +31,7 @@ def test_removing_an_attempt_undoes_all_of_its_counts() -> None:
 
 
 def test_unreachable_attempt_keeps_its_resources_but_not_its_slots() -> None:
-    attempts = Attempts()
+    attempts = InFlightAttempts()
     attempts.add(make_task_row(RUN, scheduling_key=KEY, state=TaskState.UNREACHABLE, worker="w", slots=2))
     assert (attempts.resources["w"].gpus, attempts.used_slots) == (1, {})
 
@@ -48,7 +48,7 @@ def test_reload_drops_the_state_of_shards_and_keeps_the_rest() -> None:
 
 
 def test_schedule_timer_wakes_the_scheduler_only_if_something_is_due() -> None:
-    timer, soon = ScheduleTimer(), NOW + timedelta(seconds=0.5)
+    timer, soon = SchedulePollTimer(), NOW + timedelta(seconds=0.5)
     assert timer.is_due(NOW)
     timer.record_poll(NOW + LOOKAHEAD, NOW)
     assert (timer.is_due(soon), timer.wake_at) == (False, None)

@@ -7,11 +7,11 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FencedError
 from warrener.core.ids import get_run_shard
-from warrener.core.kinds import TaskKind
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.messages.base import decode, encode
-from warrener.messages.control import QueueDemand, SchedulerDemand, WakeupMessage
+from warrener.messages.control import QueueDemand, SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission
 from warrener_services.scheduler.state.peers import DEMAND_TTL
 
@@ -58,7 +58,7 @@ def test_shard_leader_is_woken_immediately_for_new_run(harness: SchedulerHarness
     woken = [
         (message.routing_key, message.kind)
         for message in harness.effects.best_effort_messages
-        if message.kind == WakeupMessage.KIND
+        if message.kind == SchedulerWakeupMessage.KIND
     ]
     assert woken == [("1", "wake/1"), ("2", "wake/1"), ("3", "wake/1")]
 
@@ -68,7 +68,7 @@ def test_shard_leader_is_woken_immediately_for_cancel(harness: SchedulerHarness)
     harness.acquire_shards([shard for shard in range(4) if shard != get_run_shard(run)])
     harness.hints.clear()
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
-    assert [(hint.KIND, hint.shards) for hint in harness.hints if isinstance(hint, WakeupMessage)] == [
+    assert [(hint.KIND, hint.shards) for hint in harness.hints if isinstance(hint, SchedulerWakeupMessage)] == [
         ("wake/1", [get_run_shard(run)])
     ]
     assert all(hint.expires_at is not None for hint in harness.hints)
@@ -78,10 +78,10 @@ def test_wakeup_for_other_shards_is_ignored(harness: SchedulerHarness) -> None:
     harness.acquire_shards([0])
     harness.deliver()
     next_poll_at = harness.engine.state.next_poll_at
-    harness.deliver(WakeupMessage(shards=[1, 2]))
+    harness.deliver(SchedulerWakeupMessage(shards=[1, 2]))
     assert harness.engine.state.next_poll_at == next_poll_at
     harness.now += DEMAND_TTL / 30
-    harness.deliver(WakeupMessage(shards=[0, 2]))
+    harness.deliver(SchedulerWakeupMessage(shards=[0, 2]))
     assert harness.engine.state.next_poll_at is not None
     assert harness.engine.state.next_poll_at > next_poll_at
 

@@ -16,7 +16,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
-from warrener_services.scheduler.state.priority_bands import ReadyWindow
+from warrener_services.scheduler.state.priority_bands import InMemoryReadyTasks
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 CAPACITY = 4
@@ -46,11 +46,11 @@ def ready(n: int, level: int = 5, age: int = 0) -> TaskRow:
     )
 
 
-def drained(window: ReadyWindow) -> list[int]:
+def drained(window: InMemoryReadyTasks) -> list[int]:
     return [row.n for row in iter(lambda: pop(window), None)]
 
 
-def pop(window: ReadyWindow) -> TaskRow | None:
+def pop(window: InMemoryReadyTasks) -> TaskRow | None:
     first = window.first
     if first is not None:
         window.discard(first.ref)
@@ -58,7 +58,7 @@ def pop(window: ReadyWindow) -> TaskRow | None:
 
 
 def test_rows_are_returned_in_sort_order() -> None:
-    window = ReadyWindow()
+    window = InMemoryReadyTasks()
     for row in (ready(1, level=5), ready(2, level=0), ready(3, level=5, age=9)):
         assert window.push(row) == []
     assert drained(window) == [2, 3, 1]
@@ -66,7 +66,7 @@ def test_rows_are_returned_in_sort_order() -> None:
 
 
 def test_row_is_repositioned_when_its_sort_key_changes() -> None:
-    window, row = ReadyWindow(), ready(1, level=9)
+    window, row = InMemoryReadyTasks(), ready(1, level=9)
     window.push(row)
     window.push(ready(2, level=5))
     row.level = 0
@@ -76,7 +76,7 @@ def test_row_is_repositioned_when_its_sort_key_changes() -> None:
 
 
 def test_duplicate_rows_with_same_sort_key_are_returned_once() -> None:
-    window = ReadyWindow()
+    window = InMemoryReadyTasks()
     window.push(ready(1))
     window.discard(TaskRef(RunId("0" * 16), 1))
     window.push(ready(1))
@@ -85,7 +85,7 @@ def test_duplicate_rows_with_same_sort_key_are_returned_once() -> None:
 
 
 def test_row_that_was_put_back_is_returned_again() -> None:
-    window = ReadyWindow()
+    window = InMemoryReadyTasks()
     for n in range(3):
         window.push(ready(n, level=n))
     first = pop(window)
@@ -95,7 +95,7 @@ def test_row_that_was_put_back_is_returned_again() -> None:
 
 
 def test_discarded_rows_do_not_stay_in_memory() -> None:
-    window = ReadyWindow(CAPACITY)
+    window = InMemoryReadyTasks(CAPACITY)
     for n in range(1_000):
         row = ready(n)
         window.push(row)
@@ -119,7 +119,7 @@ STEPS = st.lists(
 def test_window_backed_by_store_behaves_like_sorted_list(steps: list[tuple[Any, int, int]]) -> None:
     store: dict[TaskRef, TaskRow] = {}
     numbers = itertools.count()
-    window = ReadyWindow(CAPACITY)
+    window = InMemoryReadyTasks(CAPACITY)
 
     def refilled() -> None:
         if window.needs_refill:

@@ -9,11 +9,11 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.core.kinds import TaskKind
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
 
@@ -74,7 +74,7 @@ def damage(harness: SchedulerHarness, name: str) -> None:
 def cancel(harness: SchedulerHarness, run: RunId) -> None:
     harness.transact(
         lambda tx: tx.write(
-            ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now, None, None)]))
+            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now, None, None)]))
         )
     )
     harness.advance(seconds=1)
@@ -121,7 +121,7 @@ def test_corrupt_task_fails_on_approval_instead_of_being_dispatched(
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}')])
+                commands=RunCommandChanges(new=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}')])
             )
         )
     )

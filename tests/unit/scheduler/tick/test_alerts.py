@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.alerts import AlertKind
 
@@ -48,7 +48,7 @@ def test_permanently_failed_task_raises_one_alert_that_retry_resolves(
 
 def retry(harness: SchedulerHarness, run: RunId) -> None:
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
     )
     harness.advance(seconds=2)
 
@@ -76,7 +76,7 @@ def test_late_result_raises_and_resolves_deadline_alert(harness: SchedulerHarnes
 def test_cancelled_run_raises_no_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(), "b": call(needs=["a"])})
     harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=CommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
     )
     harness.advance(seconds=2)
     harness.advance(seconds=10)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
-from warrener.db.changes import ChangeSet, CommandChanges
-from warrener.db.rows.commands import NewRunCommand
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import NewRunCommand
 
 
 def test_failure_and_skip_events_include_cause(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -38,7 +38,7 @@ def test_pause_and_resume_publish_events(harness: SchedulerHarness) -> None:
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(
+                commands=RunCommandChanges(
                     new=[NewRunCommand(run, "pause", harness.now), NewRunCommand(run, "resume", harness.now)]
                 )
             )

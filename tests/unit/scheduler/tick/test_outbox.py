@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import SchedulerHarness
-from warrener.messages.base import AttemptModel, decode, encode
+from warrener.messages.base import AttemptMessagePart, decode, encode
 from warrener.messages.control import SchedulerDemand
-from warrener.messages.dispatches import SchedulerReply, StopCommand
+from warrener.messages.dispatches import SchedulerReplyToWorker, StopAttemptCommand
 from warrener_services.scheduler.tick.outbox import TickOutbox
 
 RUN = "0" * 16
@@ -14,10 +14,12 @@ RUN = "0" * 16
 def test_worker_receives_all_stop_commands_when_many_jobs_are_cancelled(harness: SchedulerHarness) -> None:
     out = TickOutbox(harness.config, harness.now, lambda _: 7)
     for seq in range(8):
-        out.extend("w", "b", seq, [AttemptModel(run=RUN, n=n, attempt=1) for n in range(3_000)])
-    out.get_replies("w", "b").stops += [StopCommand(run=RUN, n=n, attempt=1, reason="cancelled") for n in range(12_000)]
+        out.extend("w", "b", seq, [AttemptMessagePart(run=RUN, n=n, attempt=1) for n in range(3_000)])
+    out.get_replies("w", "b").stops += [
+        StopAttemptCommand(run=RUN, n=n, attempt=1, reason="cancelled") for n in range(12_000)
+    ]
     out.finalize({})
-    answers = [decode(message.kind, message.body, SchedulerReply) for message in out.best_effort]
+    answers = [decode(message.kind, message.body, SchedulerReplyToWorker) for message in out.best_effort]
     assert [stop.n for answer in answers for stop in answer.stops] == list(range(12_000))
     assert [extension.seq for answer in answers for extension in answer.extensions] == list(range(8))
     assert {answer.last_heartbeat_seq for answer in answers} == {7}

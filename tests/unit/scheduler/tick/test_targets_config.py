@@ -12,13 +12,13 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, CommandChanges, RunChanges
-from warrener.db.rows.commands import CommandAction, NewRunCommand
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.submission import build_definition_row
+from warrener.workflow.planning.run_admission import build_definition_row
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 
 GIB = 1024**3
@@ -46,7 +46,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(
-                commands=CommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail), "me")])
+                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail), "me")])
             )
         )
     )

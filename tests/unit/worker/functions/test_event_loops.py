@@ -16,18 +16,18 @@ from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
-from warrener.worker.executor import Assignment
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions import event_loops
 from warrener.worker.functions.event_loops import EventLoopPool
-from warrener.worker.functions.thread_pool import CallThreadPool
-from warrener.worker.functions.worker import CallExecutor, Worker
+from warrener.worker.functions.thread_pool import FunctionThreadPool
+from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
 
-def make_assignment(name: str) -> Assignment:
+def make_assignment(name: str) -> AssignedAttempt:
     dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body={"function": name})
-    return Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None)
+    return AssignedAttempt(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None)
 
 
 class BlockingTestbed:
@@ -88,7 +88,7 @@ async def test_call_on_blocked_loop_fails_as_lost_and_names_blocker(blocking: Bl
 
 
 async def test_loop_that_responds_during_probe_is_not_considered_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
-    loop = event_loops._LoopThread()
+    loop = event_loops._EventLoopThread()
     await wait_until(loop._loop.is_running)
     with monkeypatch.context() as patch:  # Simulate the loop's thread responding while the probe is still in progress.
         patch.setattr(loop._loop, "call_soon_threadsafe", lambda answer: answer())
@@ -163,14 +163,14 @@ async def test_failure_message_mentions_that_function_blocked_its_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.02)
-    worker, threads, gate = Worker("app"), CallThreadPool(1), threading.Event()
+    worker, threads, gate = Worker("app"), FunctionThreadPool(1), threading.Event()
 
     @worker.function
     async def blocks() -> None:
         assert gate.wait(60)
         raise ValueError("no")
 
-    owner, executor = FakeScheduler(), CallExecutor(worker, threads)
+    owner, executor = FakeScheduler(), FunctionCallExecutor(worker, threads)
     await owner.listen()
     async with WorkerHarness(owner, executor, SiteLayout("s", tmp_path)):
         text = []

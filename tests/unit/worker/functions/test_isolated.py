@@ -19,12 +19,12 @@ from tests.support.waiting import wait_until, wait_until_sync
 from tests.support.worker_harness import FakeScheduler
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
-from warrener.worker.executor import Assignment
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions import process_state
-from warrener.worker.functions.thread_pool import CallThreadPool
-from warrener.worker.functions.worker import CallExecutor, Worker
+from warrener.worker.functions.thread_pool import FunctionThreadPool
+from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
 APP = """
 import asyncio, os, signal, subprocess, sys, time
@@ -136,14 +136,14 @@ worker.run()
 
 class Caller:
     def __init__(self, worker: Worker) -> None:
-        self.executor = CallExecutor(worker, CallThreadPool(2))
+        self.executor = FunctionCallExecutor(worker, FunctionThreadPool(2))
         self.printed: list[tuple[str, str]] = []
 
     async def __call__(self, function: str, *, isolated: bool = False, progress: str = "", **args: Any) -> Any:
         body = {"function": f"apart.{function}", "args": args}
         dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body=body, isolated=isolated, progress=progress)
         log = lambda stream, text: self.printed.append((stream, text))  # noqa: E731
-        self.last = Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, log)
+        self.last = AssignedAttempt(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, log)
         return await self.executor.execute(self.last)
 
 

@@ -17,13 +17,13 @@ import pytest
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
-from warrener.worker.executor import Assignment
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.event_loops import EventLoopPool
 from warrener.worker.functions.log_capture import _capture, capture_output
-from warrener.worker.functions.thread_pool import CallThreadPool
-from warrener.worker.functions.worker import CallExecutor, Worker
+from warrener.worker.functions.thread_pool import FunctionThreadPool
+from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
 worker = Worker("talks")
 
@@ -65,20 +65,20 @@ def floods() -> None:
         print(number)
 
 
-async def call(executor: CallExecutor, function: str, **args: Any) -> dict[str, str]:
+async def call(executor: FunctionCallExecutor, function: str, **args: Any) -> dict[str, str]:
     stored: dict[str, list[str]] = {"stdout": [], "stderr": []}
 
     def log(stream: str, text: str) -> None:
         stored[stream].append(text)
 
     dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body={"function": f"talks.{function}", "args": args})
-    await executor.execute(Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, log))
+    await executor.execute(AssignedAttempt(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, log))
     return {stream: "".join(texts) for stream, texts in stored.items()}
 
 
 async def test_each_call_captures_only_its_own_output(capsys: pytest.CaptureFixture[str]) -> None:
-    threads = CallThreadPool(4)
-    executor = CallExecutor(worker, threads)
+    threads = FunctionThreadPool(4)
+    executor = FunctionCallExecutor(worker, threads)
     with capture_output(), capture_output():
         print("between")
         outputs = await asyncio.gather(
@@ -97,17 +97,17 @@ async def test_each_call_captures_only_its_own_output(capsys: pytest.CaptureFixt
 
 
 async def test_large_output_from_thread_is_captured_completely() -> None:
-    threads = CallThreadPool(1)
+    threads = FunctionThreadPool(1)
     with capture_output():
-        stored = await call(CallExecutor(worker, threads), "floods")
+        stored = await call(FunctionCallExecutor(worker, threads), "floods")
     assert stored["stdout"].count("\n") == 100_000
     threads.shutdown()
 
 
 async def test_streams_support_context_manager_and_binary_writes() -> None:
-    threads = CallThreadPool(1)
+    threads = FunctionThreadPool(1)
     with capture_output():
-        executor = CallExecutor(worker, threads)
+        executor = FunctionCallExecutor(worker, threads)
         for _ in range(2):  # The second call shows that the first did not close the streams.
             assert (await call(executor, "writes_otherwise"))["stdout"] == "a,b\nbytes\ntext\n"
     executor.close()
@@ -124,7 +124,7 @@ async def test_output_is_delivered_before_completion_when_calls_finish_together(
     with capture_output():
         for name, what in {"a": list, "b": partial(sys.stdout.write, "words of b"), "c": over.set}.items():
             dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL)
-            one = Assignment(
+            one = AssignedAttempt(
                 dispatch,
                 SiteLayout("s", Path()),
                 "0" * 32,

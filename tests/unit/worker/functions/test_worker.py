@@ -18,11 +18,11 @@ import pytest
 from tests.support.worker_harness import FakeScheduler
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
-from warrener.worker.executor import Assignment
-from warrener.worker.functions.thread_pool import CallThreadPool, run_in_thread
-from warrener.worker.functions.worker import CallExecutor, Worker
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
+from warrener.worker.executor import AssignedAttempt
+from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
+from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 from warrener.worker.results import build_failure_from_error
 
 worker = Worker("images")
@@ -77,10 +77,12 @@ def fails() -> None:
 async def call(function: str, args: Any = None) -> Any:
     body = {"function": function} | ({} if args is None else {"args": args})
     dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body=body)
-    threads = CallThreadPool(1)
-    executor = CallExecutor(worker, threads)
+    threads = FunctionThreadPool(1)
+    executor = FunctionCallExecutor(worker, threads)
     try:
-        assignment = Assignment(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None)
+        assignment = AssignedAttempt(
+            dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None
+        )
         return await executor.execute(assignment)
     finally:
         executor.close()
@@ -200,7 +202,7 @@ async def test_context_variables_do_not_leak_between_calls() -> None:
 
 
 async def test_cancel_reports_running_thread_and_drops_queued_call() -> None:
-    threads, started, gate = CallThreadPool(1), threading.Event(), threading.Event()
+    threads, started, gate = FunctionThreadPool(1), threading.Event(), threading.Event()
     lingering: list[Any] = []
 
     def block() -> None:
@@ -220,7 +222,7 @@ async def test_cancel_reports_running_thread_and_drops_queued_call() -> None:
 
 
 def test_failed_thread_start_drops_call_and_keeps_pool_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
-    threads = CallThreadPool(1)
+    threads = FunctionThreadPool(1)
 
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
@@ -234,7 +236,7 @@ def test_failed_thread_start_drops_call_and_keeps_pool_capacity(monkeypatch: pyt
 
 
 async def test_thread_pool_respects_maximum_size() -> None:
-    threads, lock = CallThreadPool(2), threading.Lock()
+    threads, lock = FunctionThreadPool(2), threading.Lock()
     seen: set[int] = set()
 
     def note() -> None:

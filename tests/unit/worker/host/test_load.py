@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from warrener.config.dynamic import set_overrides
 from warrener.config.settings import Settings
-from warrener.worker.host.load import HostSample, LoadThresholds, LoadThrottle, compute_withheld_fraction
+from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds, LoadThrottle, compute_withheld_fraction
 from warrener.worker.startup import _build_worker_config
 
 THRESHOLDS = LoadThresholds(load_low=3.0, load_high=8.0, free_memory_low=0.08, free_memory_critical=0.03)
@@ -20,7 +20,7 @@ CORES = 4
 def samples(throttle: LoadThrottle, *, load: float, seconds: int, since: int = 0, **more: float) -> list[int]:
     """Sample a host with `load` runnable threads per core once per second, and return the withheld slot counts."""
     slots, taken = int(more.get("slots", 8)), int(more.get("taken", 0))
-    sample = HostSample(runnable=load * CORES + min(taken, CORES), cores=CORES, memory_free=more.get("free", 0.5))
+    sample = HostLoadSample(runnable=load * CORES + min(taken, CORES), cores=CORES, memory_free=more.get("free", 0.5))
     return [throttle.update(sample, slots=slots, taken=taken, now_s=since + n) for n in range(1, seconds + 1)]
 
 
@@ -85,7 +85,7 @@ def test_small_load_fluctuations_do_not_cause_flapping(load: float, seed: int) -
 def test_withheld_slots_stay_in_range_and_return_to_zero(readings: list[tuple[float, float, int]], slots: int) -> None:
     throttle = LoadThrottle(lambda: THRESHOLDS)
     for second, (runnable, free, taken) in enumerate(readings):
-        sample = HostSample(runnable, CORES, free)
+        sample = HostLoadSample(runnable, CORES, free)
         assert 0 <= throttle.update(sample, slots=slots, taken=taken, now_s=second) <= slots
     assert samples(throttle, load=0, seconds=90, since=len(readings), slots=slots)[-1] == 0
 

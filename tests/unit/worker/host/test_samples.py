@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from warrener.worker.host.load import sample_host
+from warrener.worker.host.load_throttle import sample_host
 
 GIB = 1024**3
 

@@ -12,13 +12,13 @@ from structlog.testing import capture_logs
 from tests.support.membership import FakeMembership
 from tests.support.waiting import wait_until
 from warrener.core.ids import WorkerName
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.membership import tags
-from warrener.membership.base import Member, MemberStatus
-from warrener.membership.tags import WorkerTag
-from warrener.worker.host.tag_publisher import TagPublisher
+from warrener.membership.base import GossipMember, MemberStatus
+from warrener.membership.tags import WorkerGossipTag
+from warrener.worker.host.tag_publisher import GossipTagPublisher
 
-TAG = WorkerTag(TaskKind.JOB, "up", "b1", 3, 4, site="local", load=0.5, digest="abcdefgh")
+TAG = WorkerGossipTag(TaskKind.JOB, "up", "b1", 3, 4, site="local", load=0.5, digest="abcdefgh")
 NAME = WorkerName("job-a")
 
 
@@ -28,11 +28,11 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def pool(**member_tags: str) -> FakeMembership:
-    return FakeMembership([Member("hare", MemberStatus.ALIVE, tags=member_tags)], local_name="hare")
+    return FakeMembership([GossipMember("hare", MemberStatus.ALIVE, tags=member_tags)], local_name="hare")
 
 
 async def publish_until(gossip: FakeMembership, condition: Callable[[dict[str, str]], object], **more: object) -> None:
-    tag_publisher = asyncio.create_task(TagPublisher(gossip, NAME, lambda: TAG, **more).run())
+    tag_publisher = asyncio.create_task(GossipTagPublisher(gossip, NAME, lambda: TAG, **more).run())
     try:
         await wait_until(gossip.get_local_tags, lambda member_tags: condition(dict(member_tags)))
     finally:
@@ -58,7 +58,7 @@ async def test_tag_lost_by_agent_is_published_again() -> None:
     def lose(member_tags: dict[str, str]) -> bool:
         if not lost and "w:job-a" in member_tags:
             lost.append(True)
-            gossip._members["hare"] = Member("hare", MemberStatus.ALIVE)
+            gossip._members["hare"] = GossipMember("hare", MemberStatus.ALIVE)
             return False
         return bool(lost) and "w:job-a" in member_tags
 

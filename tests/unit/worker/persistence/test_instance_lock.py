@@ -12,7 +12,7 @@ from pathlib import Path
 from structlog.testing import capture_logs
 
 from tests.support.waiting import wait_until
-from warrener.worker.persistence.instances import hold_instance_lock
+from warrener.worker.persistence.restart_history import hold_instance_lock
 
 
 async def test_second_instance_starts_after_first_releases_lock(tmp_path: Path) -> None:

@@ -14,17 +14,17 @@ import pytest
 from tests.support.spool import MemorySpool
 from tests.support.worker_harness import FakeScheduler, ScriptedExecutor, WorkerHarness, run_in_virtual_time
 from warrener.core.ids import AttemptRef, InstanceId, RunId
-from warrener.core.kinds import TaskKind
-from warrener.fs.site import SiteLayout
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.attempt_runner import discard_log
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt
-from warrener.worker.persistence.journal import (
+from warrener.worker.persistence.attempt_journal import (
     JOURNAL_ENTRY_BYTES,
     JOURNAL_SIZE_BYTES,
     MAX_JOURNAL_ENTRIES,
-    AttemptJournal,
+    RunningAttemptJournal,
     get_journal_path,
     open_journal,
     read_interrupted_attempts,
@@ -33,12 +33,14 @@ from warrener.worker.persistence.journal import (
 
 def work(n: int = 0, name: str = "a") -> ActiveAttempt:
     dispatch = Dispatch(run="0" * 16, n=n, attempt=1, task_name=name, workflow="w", task_kind=TaskKind.CALL, body={})
-    assignment = Assignment(dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
+    assignment = AssignedAttempt(
+        dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log
+    )
     return ActiveAttempt(assignment, AttemptRef(RunId("0" * 16), n, 1), 0.0, claimed=False)
 
 
-def open_over(memory: bytearray) -> AttemptJournal:
-    journal = AttemptJournal()
+def open_over(memory: bytearray) -> RunningAttemptJournal:
+    journal = RunningAttemptJournal()
     journal.open(memory)
     return journal
 
@@ -122,8 +124,8 @@ def test_entries_survive_abrupt_process_exit(tmp_path: Path, end: str) -> None:
 import os, sys
 sys.path[:0] = {[str(Path(__file__).parents[4])]!r}
 from pathlib import Path
-from tests.unit.worker.persistence.test_journal import AttemptJournal, open_journal, work
-journal = AttemptJournal()
+from tests.unit.worker.persistence.test_journal import RunningAttemptJournal, open_journal, work
+journal = RunningAttemptJournal()
 journal.open(open_journal(Path({str(tmp_path)!r})))
 journal.add(work(7, "the culprit"))
 {end}
@@ -134,7 +136,7 @@ journal.add(work(7, "the culprit"))
 
 def test_corrupt_journal_file_is_reused(tmp_path: Path) -> None:
     get_journal_path(tmp_path).write_bytes(b"rubbish")
-    journal = AttemptJournal()
+    journal = RunningAttemptJournal()
     journal.open(open_journal(tmp_path))
     assert journal.interrupted == []
     journal.add(work())

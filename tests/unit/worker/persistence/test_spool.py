@@ -9,18 +9,18 @@ from pathlib import Path
 import pytest
 
 from tests.support.worker_harness import make_spooled_report
-from warrener.messages.heartbeats import EndedInstance
-from warrener.worker.persistence.spool import DirectorySpool
+from warrener.messages.heartbeats import EndedWorkerInstance
+from warrener.worker.persistence.spool import DirectoryWorkerStorage
 
 
 async def test_spool_directory_is_accessible_only_to_owner(tmp_path: Path) -> None:
-    await DirectorySpool(tmp_path / "spool" / "w1").put([make_spooled_report(0)])
+    await DirectoryWorkerStorage(tmp_path / "spool" / "w1").put([make_spooled_report(0)])
     assert (tmp_path / "spool" / "w1").stat().st_mode & 0o077 == 0
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b'{"worker":"w1"}', b"\x00" * 4096, b"\xff\xfe"])
 async def test_corrupt_file_is_quarantined_and_others_are_loaded(tmp_path: Path, content: bytes) -> None:
-    spool = DirectorySpool(tmp_path)
+    spool = DirectoryWorkerStorage(tmp_path)
     await spool.put([make_spooled_report(0), make_spooled_report(1)])
     broken = min(tmp_path.glob("*.json"))
     broken.write_bytes(content)
@@ -30,7 +30,7 @@ async def test_corrupt_file_is_quarantined_and_others_are_loaded(tmp_path: Path,
 
 
 async def test_file_with_unexpected_name_is_quarantined(tmp_path: Path) -> None:
-    spool = DirectorySpool(tmp_path)
+    spool = DirectoryWorkerStorage(tmp_path)
     await spool.put([make_spooled_report(0)])
     next(tmp_path.glob("*.json")).rename(tmp_path / "other.json")
     assert list(await spool.load()) == []
@@ -39,14 +39,16 @@ async def test_file_with_unexpected_name_is_quarantined(tmp_path: Path) -> None:
 
 async def test_draft_file_left_by_crash_is_removed(tmp_path: Path) -> None:
     (tmp_path / ".x.json.draft").write_bytes(b"half")
-    assert list(await DirectorySpool(tmp_path).load()) == []
+    assert list(await DirectoryWorkerStorage(tmp_path).load()) == []
     assert not list(tmp_path.iterdir())
 
 
 async def test_special_files_in_spool_do_not_block_it(tmp_path: Path) -> None:
     """A job could leave a FIFO that nobody reads or writes, or a directory in place of a file."""
-    instance = EndedInstance(run=make_spooled_report(0).report.run, n=0, attempt=1, instance_id="b", token="0" * 32)  # type: ignore[arg-type]
-    spool = DirectorySpool(tmp_path)
+    instance = EndedWorkerInstance(
+        run=make_spooled_report(0).report.run, n=0, attempt=1, instance_id="b", token="0" * 32
+    )  # type: ignore[arg-type]
+    spool = DirectoryWorkerStorage(tmp_path)
     await spool.put([make_spooled_report(0), make_spooled_report(1)])
     for directory in ("limit", "instances"):
         (tmp_path / directory).mkdir()

@@ -21,15 +21,15 @@ from tests.support.worker_harness import (
 )
 from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import InstanceId
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import encode
-from warrener.messages.heartbeats import EndedInstance, Heartbeat, HeldAttempt
-from warrener.messages.usage import ProgressReport
-from warrener.scheduling.progress import MAX_MESSAGE_LENGTH, ProgressPoint
+from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt
+from warrener.messages.usage_and_progress import ProgressReport
+from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH, AttemptProgressSample
 from warrener.worker.attempt_runner import discard_log
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.protocol import heartbeats
-from warrener.worker.protocol.leases import LeaseTracker
+from warrener.worker.protocol.leases import AttemptLeaseTracker
 
 PREVIOUS_INSTANCE, TOKEN = InstanceId("b" * 16), "a" * 32
 
@@ -39,7 +39,7 @@ PREVIOUS_INSTANCE, TOKEN = InstanceId("b" * 16), "a" * 32
     [None, ProgressReport(fraction=1 / 3, message="\x01" * MAX_MESSAGE_LENGTH, remaining_s=1 / 3, is_waiting=True)],
 )
 def test_full_heartbeat_stays_within_size_limit(progress: ProgressReport | None) -> None:
-    held = HeldAttempt(
+    held = HeartbeatAttempt(
         run="0" * 16, n=MAX_INT32, attempt=MAX_INT32, token=TOKEN, instance_id=PREVIOUS_INSTANCE, progress=progress
     )
     some = next(heartbeats._split_into_batches([held] * 10_000))
@@ -64,9 +64,9 @@ def make_recovering_executor(owner: FakeScheduler, number: int) -> ScriptedExecu
     for n in range(number):
         executor.actions[n] = run_forever
         executor.recoverable.append(
-            Assignment(owner.make_dispatch(n, on_lost="hold"), SITE, TOKEN, PREVIOUS_INSTANCE, None, discard_log)
+            AssignedAttempt(owner.make_dispatch(n, on_lost="hold"), SITE, TOKEN, PREVIOUS_INSTANCE, None, discard_log)
         )
-        executor.recoverable[-1].progress = ProgressPoint(None, "in the queue", 0.0)
+        executor.recoverable[-1].progress = AttemptProgressSample(None, "in the queue", 0.0)
     return executor
 
 
@@ -79,7 +79,7 @@ def test_ended_instance_is_reported_only_with_all_its_recovered_attempts(
     async def main() -> None:
         owner, spool = await start_fake_scheduler(), MemorySpool()
         await spool.save_instance(
-            EndedInstance(run=owner.run, n=0, attempt=1, instance_id=PREVIOUS_INSTANCE, token=TOKEN)
+            EndedWorkerInstance(run=owner.run, n=0, attempt=1, instance_id=PREVIOUS_INSTANCE, token=TOKEN)
         )
         async with WorkerHarness(owner, make_recovering_executor(owner, number), SITE, spool=spool):
             heartbeats = [await owner.next_heartbeat() for _ in range(20)]
@@ -97,10 +97,10 @@ def test_ended_instance_is_reported_only_with_all_its_recovered_attempts(
 def test_new_lease_does_not_scan_all_other_leases(monkeypatch: pytest.MonkeyPatch) -> None:
     polls = [
         create_autospec(poll, side_effect=poll)
-        for poll in (LeaseTracker._expire_leases, LeaseTracker.get_shortest_lease_s)
+        for poll in (AttemptLeaseTracker._expire_leases, AttemptLeaseTracker.get_shortest_lease_s)
     ]
     for poll in polls:
-        monkeypatch.setattr(LeaseTracker, poll.__name__, poll)
+        monkeypatch.setattr(AttemptLeaseTracker, poll.__name__, poll)
 
     async def main() -> None:
         owner, executor = await start_fake_scheduler(), ScriptedExecutor()

@@ -8,13 +8,13 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 
 CALL = {"call": {"function": "demo.f"}}
 
 
 def edges(tasks: dict[str, Any], **top: Any) -> dict[str, dict[str, str]]:
-    plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **top}).plan({}, run=RunContext("r", "me"))
+    plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **top}).plan({}, run=RunAttributes("r", "me"))
     names = [task.name for task in plan.tasks]
     return {task.name: {names[n]: task.conditions.get(n, "succeeded") for n in task.needs} for task in plan.tasks}
 

@@ -20,14 +20,14 @@ from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.loader import parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.planning.unresolved_spec import resolve_spec
 from warrener.workflow.spec import task_parser as fields
-from warrener.workflow.spec.kinds import CallSpec, EnvSpec, JobSpec, StageSpec
+from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec, FunctionCallSpec, JobSpec, StageTaskSpec
 from warrener.workflow.spec.workflow import MAX_TASKS
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 
-RUN = RunContext("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
+RUN = RunAttributes("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
 BUILT = {"path": "/e", "python": "/e/bin/python", "site_packages": "/e/lib", "digest": "d", "reused": True}
 JOB = {"job": {"argv": ["true"]}}
 
@@ -96,7 +96,7 @@ def with_outputs(spec, outputs):
     return resolve_spec(
         spec,
         {name: {"state": "succeeded", "output": value} for name, value in outputs.items()},
-        eval_budget=EvaluationBudget(),
+        eval_budget=TemplateCostBudget(),
     )
 
 
@@ -128,8 +128,8 @@ def test_example_workflow_is_planned():
 
 def test_planned_specs_validate_against_worker_models():
     python, table, plot, shell, thumb = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks
-    assert EnvSpec.model_validate(python.spec).python == "3.11"
-    first, second = StageSpec.model_validate(table.spec).items
+    assert EnvironmentTaskSpec.model_validate(python.spec).python == "3.11"
+    first, second = StageTaskSpec.model_validate(table.spec).items
     assert (first.source, first.is_incoming, second.is_incoming) == ("https://host/x.csv", True, False)
     assert JobSpec.model_validate(shell.spec).argv[0] == "bash"
     job = JobSpec.model_validate(with_outputs(plot.spec, {"python": BUILT}))
@@ -139,7 +139,7 @@ def test_planned_specs_validate_against_worker_models():
     assert job.files == {"plot.py": "print(f'{{1}}')"}
     assert job.environment is not None
     assert job.environment.python == "/e/bin/python"
-    call = CallSpec.model_validate(with_outputs(thumb.spec, {"plot": {"path": "p.png"}}))
+    call = FunctionCallSpec.model_validate(with_outputs(thumb.spec, {"plot": {"path": "p.png"}}))
     assert (call.app, call.args, call.once) == ("images", {"path": "p.png"}, True)
 
 
@@ -169,7 +169,7 @@ def test_parameter_value_is_never_rendered_as_template():
 
 def test_run_priority_overrides_task_priorities():
     assert [task.priority for task in plan({"a": JOB, "b": {**JOB, "priority": 9}}).tasks] == [4, 9]
-    urgent = plan({"a": JOB, "b": {**JOB, "priority": 9}}, run=RunContext("0123456789abcdef", "ana", priority=7))
+    urgent = plan({"a": JOB, "b": {**JOB, "priority": 9}}, run=RunAttributes("0123456789abcdef", "ana", priority=7))
     assert [task.priority for task in urgent.tasks] == [7, 7]
 
 
@@ -731,7 +731,7 @@ def test_spec_that_uses_attempt_is_resolved_for_each_attempt():
     job = {"argv": ["a", "{{ params.x }}", "{{ attempt + 1 }}"]}
     (task,) = plan({"t": {"job": job}}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
     assert (task.is_unresolved, task.needs) == (True, ())
-    bodies = [resolve_spec(task.spec, {}, attempt=attempt, eval_budget=EvaluationBudget()) for attempt in (1, 2)]
+    bodies = [resolve_spec(task.spec, {}, attempt=attempt, eval_budget=TemplateCostBudget()) for attempt in (1, 2)]
     assert [body["argv"] for body in bodies] == [["a", "{{ attempt }}", "2"], ["a", "{{ attempt }}", "3"]]
 
 

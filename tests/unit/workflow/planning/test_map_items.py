@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.workflow.planning.map_items import resolve_items
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 
 DIGITS = list(range(10))
 
@@ -16,7 +16,7 @@ def items(**fields: Any) -> list[Any]:
     return resolve_items(
         {"as": "item", "max_items": 1_000_000, **fields},
         {"params": {"long": [1] * 1_000}},
-        RenderBudget(EvaluationBudget()),
+        TemplateOutputBudget(TemplateCostBudget()),
     )
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.spec.params import (
     MAX_MATCH_LENGTH,
     InvalidPatternError,
@@ -19,7 +19,7 @@ from warrener.workflow.spec.params import (
     validate_pattern,
 )
 
-RUN = RunContext("0123456789abcdef", "ana")
+RUN = RunAttributes("0123456789abcdef", "ana")
 ECHO_TASKS = {"t": {"job": {"argv": ["echo"]}}}
 
 

@@ -7,8 +7,8 @@ import pytest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.targets.base import JobResources
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext, TaskPlan
-from warrener.workflow.spec.kinds import ResourcesSpec
+from warrener.workflow.planning.plan import RunAttributes, TaskPlan
+from warrener.workflow.spec.task_kinds import ResourcesSpec
 
 
 def task(resources, **fields):
@@ -16,7 +16,7 @@ def task(resources, **fields):
 
 
 def planned(definition) -> TaskPlan:
-    (one,) = WorkflowDefinition.parse(definition).plan({}, run=RunContext("0123456789abcdef", "me")).tasks
+    (one,) = WorkflowDefinition.parse(definition).plan({}, run=RunAttributes("0123456789abcdef", "me")).tasks
     return one
 
 

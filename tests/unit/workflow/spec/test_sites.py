@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from warrener.core.validation import Problem
+from warrener.core.validation_messages import ValidationProblem
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.spec.workflow import parse_workflow_spec
 
@@ -44,6 +44,6 @@ def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
     ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs in the task"),
 ])  # fmt: skip
 def test_invalid_site_assignment_is_rejected(top: dict[str, Any], tasks: dict[str, Any], description: str) -> None:
-    problems: list[Problem] = []
+    problems: list[ValidationProblem] = []
     parse_workflow_spec({"workflow": "w", **top, "tasks": tasks}, problems)
     assert [description in problem.message for problem in problems] == [True]

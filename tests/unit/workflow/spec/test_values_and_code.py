@@ -8,7 +8,7 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
+from warrener.workflow.planning.plan import RunAttributes
 
 CODE = {"digest": "0" * 64}
 TASKS = {"a": {"job": {"argv": ["true"]}}}
@@ -16,7 +16,7 @@ BASE = {"workflow": "w", "params": {"n": {"type": "integer"}}, "values": {"prod"
 
 
 def test_selected_values_are_defaults_that_run_may_override() -> None:
-    chosen, run = WorkflowDefinition.parse(BASE | {"values_for": "prod"}), RunContext("0" * 16, "ada")
+    chosen, run = WorkflowDefinition.parse(BASE | {"values_for": "prod"}), RunAttributes("0" * 16, "ada")
     assert [chosen.plan(given, run=run).params for given in ({}, {"n": 3})] == [{"n": 2}, {"n": 3}]
     assert WorkflowDefinition.parse(BASE).params["n"].required
 

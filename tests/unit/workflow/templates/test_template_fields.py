@@ -12,16 +12,16 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
-from warrener.fs.confined import ConfinedDirectory
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflow.loader import inline_files
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunContext
-from warrener.workflow.spec.kinds import JobSpec
+from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.spec.task import TaskFieldsSpec
+from warrener.workflow.spec.task_kinds import JobSpec
 from warrener.workflow.spec.workflow import WorkflowFieldsSpec
-from warrener.workflow.templates.filters import EvaluationBudget
+from warrener.workflow.templates.filters import TemplateCostBudget
 
-RUN = RunContext(id="run", owner="me")
+RUN = RunAttributes(id="run", owner="me")
 TEMPLATE = "{{ params.undeclared }}"
 JOB = {
     "argv": ["a"],
@@ -146,7 +146,7 @@ def test_template_is_compiled_or_rejected_in_every_field() -> None:
         try:
             parsed = WorkflowDefinition.parse(definition)
             parsed.plan({}, run=RUN)
-            parsed.get_concurrency_key({}, RUN, EvaluationBudget())
+            parsed.get_concurrency_key({}, RUN, TemplateCostBudget())
             unnoticed.append(place)
         except InvalidWorkflowError:
             continue
@@ -206,6 +206,6 @@ def test_lines_of_file_are_not_rendered(tmp_path: Path) -> None:
     items = ["{{ params.day }}", {"{{ params.day }}": "{{"}]
     (tmp_path / "items").write_text("\n".join(map(json.dumps, items)))
     definition = inline_files(
-        {"tasks": {"a": {"for_each": {"json_lines": "items"}}}}, ConfinedDirectory(tmp_path), json.loads, []
+        {"tasks": {"a": {"for_each": {"json_lines": "items"}}}}, ConfinedFileReader(tmp_path), json.loads, []
     )
     assert items_of(EventsHarness(), definition["tasks"]["a"]["for_each"]) == items

@@ -16,7 +16,12 @@ from warrener.workflow.templates.compiler import (
     compile_template,
     get_statement_error,
 )
-from warrener.workflow.templates.filters import MAX_RENDERED_CHARS, EvaluationBudget, RenderBudget, TemplateError
+from warrener.workflow.templates.filters import (
+    MAX_RENDERED_CHARS,
+    TemplateCostBudget,
+    TemplateError,
+    TemplateOutputBudget,
+)
 
 CONTEXT = {
     "params": {"year": 2012, "name": "Ana", "list": [1, 2], "none": None, "flag": True, "big": "x" * 60_000, "f": 0.5},
@@ -26,7 +31,7 @@ CONTEXT = {
 
 
 def value(text):
-    return compile_template(text).render(CONTEXT, RenderBudget(EvaluationBudget()))
+    return compile_template(text).render(CONTEXT, TemplateOutputBudget(TemplateCostBudget()))
 
 
 def problem(text):
@@ -206,7 +211,7 @@ def test_expensive_template_is_rejected_quickly(text):
 
 
 def test_total_rendered_size_is_limited():
-    budget, template = RenderBudget(EvaluationBudget()), compile_template("{{ params.big }}")
+    budget, template = TemplateOutputBudget(TemplateCostBudget()), compile_template("{{ params.big }}")
     for _ in range(MAX_RENDERED_CHARS // 60_001):
         template.render(CONTEXT, budget)
     with pytest.raises(TemplateError, match=str(MAX_RENDERED_CHARS)):
@@ -298,6 +303,6 @@ def test_any_expression_yields_json_or_template_error(expression, params):
     with suppress(TemplateError):
         template = compile_template("{{ " + expression + " }}")
         json.dumps(
-            template.render({"params": params, "run": {}, "tasks": {}}, RenderBudget(EvaluationBudget())),
+            template.render({"params": params, "run": {}, "tasks": {}}, TemplateOutputBudget(TemplateCostBudget())),
             allow_nan=False,
         )

@@ -10,7 +10,7 @@ import pytest
 from warrener.core.timezones import get_start_of_day, get_timezone
 from warrener.workflow.spec.schedule import parse_schedule, render_schedule_params
 from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
 
 DAYS = "{'every': 1, 'unit': 'days', 'anchor': '2020-01-01'}"
 
@@ -27,7 +27,7 @@ def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     assert schedule is not None
     for day in (date(2026, 1, 1) + timedelta(n) for n in range(365)):
         yesterday = day - timedelta(1)
-        found = render_schedule_params(schedule, get_start_of_day(day, get_timezone(zone)), EvaluationBudget())
+        found = render_schedule_params(schedule, get_start_of_day(day, get_timezone(zone)), TemplateCostBudget())
         assert (
             found.pop("instant")
             == get_start_of_day(yesterday, get_timezone(zone)).astimezone(get_timezone(zone)).isoformat()
@@ -48,4 +48,4 @@ def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     ],
 )
 def test_filter_changes_zone_only_if_one_is_given(expression: str, expected: Any) -> None:
-    assert compile_expression(expression).render({}, RenderBudget(EvaluationBudget())) == expected
+    assert compile_expression(expression).render({}, TemplateOutputBudget(TemplateCostBudget())) == expected

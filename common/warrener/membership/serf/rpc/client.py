@@ -23,13 +23,13 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from warrener.membership.serf.rpc.models import (
-    QueryAck,
-    QueryDone,
-    QueryEvent,
     QueryReply,
-    QueryResponse,
     SerfEvent,
     SerfMember,
+    SerfQueryAck,
+    SerfQueryDone,
+    SerfQueryEvent,
+    SerfQueryResponse,
     parse_event,
     parse_members,
     parse_query_record,
@@ -37,14 +37,14 @@ from warrener.membership.serf.rpc.models import (
 )
 from warrener.membership.serf.rpc.protocol import (
     RPC_VERSION,
-    ResponseBody,
-    ResponseDecoder,
     ResponsePart,
     SerfConnectionError,
     SerfError,
     SerfProtocolError,
+    SerfResponseBody,
+    SerfResponseDecoder,
+    SerfStreamOverflowError,
     SerfTimeoutError,
-    StreamOverflowError,
     build_rejection_error,
     encode_request,
 )
@@ -54,7 +54,7 @@ T = TypeVar("T")
 _MAX_BUFFERED_RECORDS = 65_536
 
 
-class RecordStream(ABC, Generic[T]):
+class SerfRecordStream(ABC, Generic[T]):
     """An async iterator over the records of one stream. Only one task may iterate at a time.
 
     Cancelling the wait for the next record does not lose a record. Iteration raises `SerfError` if the connection is
@@ -84,7 +84,7 @@ class RecordStream(ABC, Generic[T]):
         return self._end is not None
 
     @abstractmethod
-    def handle_body(self, body: ResponseBody) -> None:
+    def handle_body(self, body: SerfResponseBody) -> None:
         """Parse and buffer a record. Only the connection's reader task calls this.
 
         Raises:
@@ -95,7 +95,7 @@ class RecordStream(ABC, Generic[T]):
         """Buffer a record. Only the connection's reader task calls this."""
         if len(self._records) >= _MAX_BUFFERED_RECORDS:
             self.end(
-                StreamOverflowError(
+                SerfStreamOverflowError(
                     f"{_MAX_BUFFERED_RECORDS} Serf events are unread; fetch the full state and open a new stream"
                 )
             )
@@ -110,46 +110,46 @@ class RecordStream(ABC, Generic[T]):
             self._changed.set()
 
 
-class EventStream(RecordStream[SerfEvent]):
+class SerfEventStream(SerfRecordStream[SerfEvent]):
     """The events requested with `SerfClient.stream`."""
 
-    def handle_body(self, body: ResponseBody) -> None:
+    def handle_body(self, body: SerfResponseBody) -> None:
         self.put(parse_event(body))
 
 
-class QueryReplyStream(RecordStream[QueryReply]):
+class SerfQueryReplyStream(SerfRecordStream[QueryReply]):
     """The members' replies to a query. Iteration ends normally at the query's deadline."""
 
-    def handle_body(self, body: ResponseBody) -> None:
+    def handle_body(self, body: SerfResponseBody) -> None:
         record = parse_query_record(body)
-        if isinstance(record, QueryDone):
+        if isinstance(record, SerfQueryDone):
             self.end()
         elif record.member:  # At the deadline, an agent may send many empty replies before the `done` record.
             self.put(record)
 
-    async def collect(self) -> tuple[tuple[QueryAck, ...], tuple[QueryResponse, ...]]:
+    async def collect(self) -> tuple[tuple[SerfQueryAck, ...], tuple[SerfQueryResponse, ...]]:
         """Wait until the query's deadline, and return the acknowledgements and the responses."""
         records = [record async for record in self]
         return (
-            tuple(record for record in records if isinstance(record, QueryAck)),
-            tuple(record for record in records if isinstance(record, QueryResponse)),
+            tuple(record for record in records if isinstance(record, SerfQueryAck)),
+            tuple(record for record in records if isinstance(record, SerfQueryResponse)),
         )
 
 
 _CHUNK_BYTES = 64 * 1024
 _POOL_TIMEOUT_S = 30.0
 """The minimum timeout for commands that the agent answers only after contacting other members."""
-_EMPTY_BODY = ResponseBody({})
+_EMPTY_BODY = SerfResponseBody({})
 _NS_PER_S = 1_000_000_000
 
-S = TypeVar("S", bound=RecordStream[Any])
+S = TypeVar("S", bound=SerfRecordStream[Any])
 
 
 @dataclass(frozen=True, slots=True)
-class _PendingCall:
+class _PendingRpcCall:
     command: str
     has_body: bool
-    response: asyncio.Future[ResponseBody]
+    response: asyncio.Future[SerfResponseBody]
 
 
 class SerfClient:
@@ -165,8 +165,8 @@ class SerfClient:
         self._reader, self._writer = streams
         self._timeout_s = timeout_s
         self._seqs = itertools.count(1)
-        self._calls: dict[int, _PendingCall] = {}
-        self._streams: dict[int, RecordStream[Any]] = {}
+        self._calls: dict[int, _PendingRpcCall] = {}
+        self._streams: dict[int, SerfRecordStream[Any]] = {}
         self._header_seq: int | None = None
         self._close_reason: SerfError | None = None
         self._read_task = asyncio.create_task(self._read_responses(), name=f"read from the Serf agent at {address}")
@@ -225,7 +225,7 @@ class SerfClient:
         """Join a pool through the members at these addresses, and return how many of them were reached.
 
         Raises:
-            CommandRejectedError: If no member could be reached.
+            SerfCommandRejectedError: If no member could be reached.
         """
         body = {"Existing": list(addresses), "Replay": replay}
         response = await self._request("join", body, has_body=True, min_timeout_s=_POOL_TIMEOUT_S)
@@ -248,12 +248,12 @@ class SerfClient:
         """Return the agent's statistics by section. The agent's own name is at `["agent"]["name"]`."""
         return parse_stats(await self._request("stats", has_body=True))
 
-    async def stream(self, *types: str) -> EventStream:
+    async def stream(self, *types: str) -> SerfEventStream:
         """Open a stream of events of the given types, or of all types if none is given.
 
         Examples of types are `member-failed`, `user` and `user:deploy`.
         """
-        return await self._open_stream(EventStream(next(self._seqs)), "stream", {"Type": ",".join(types) or "*"})
+        return await self._open_stream(SerfEventStream(next(self._seqs)), "stream", {"Type": ",".join(types) or "*"})
 
     async def query(
         self,
@@ -264,7 +264,7 @@ class SerfClient:
         tags: Mapping[str, str] | None = None,
         ack: bool = False,
         within: timedelta | None = None,
-    ) -> QueryReplyStream:
+    ) -> SerfQueryReplyStream:
         """Send a query to the members and return the stream of replies. As with events, delivery is not guaranteed.
 
         Args:
@@ -284,9 +284,9 @@ class SerfClient:
             "Name": name,
             "Payload": payload,
         }
-        return await self._open_stream(QueryReplyStream(next(self._seqs)), "query", body)
+        return await self._open_stream(SerfQueryReplyStream(next(self._seqs)), "query", body)
 
-    async def respond(self, query: QueryEvent, payload: bytes) -> None:
+    async def respond(self, query: SerfQueryEvent, payload: bytes) -> None:
         """Respond to a query from an event stream, once and before its deadline, with at most 1024 bytes."""
         await self._request("respond", {"ID": query.id, "Payload": payload})
 
@@ -328,12 +328,12 @@ class SerfClient:
         has_body: bool = False,
         seq: int | None = None,
         min_timeout_s: float = 0.0,
-    ) -> ResponseBody:
+    ) -> SerfResponseBody:
         if self._close_reason is not None:
             raise self._close_reason.with_traceback(None)
         seq = next(self._seqs) if seq is None else seq
         limit_s = max(self._timeout_s, min_timeout_s)
-        call = _PendingCall(command, has_body, asyncio.get_running_loop().create_future())
+        call = _PendingRpcCall(command, has_body, asyncio.get_running_loop().create_future())
         self._calls[seq] = call
         try:
             async with asyncio.timeout(limit_s):
@@ -351,7 +351,7 @@ class SerfClient:
             _discard_future(call.response)
 
     async def _read_responses(self) -> None:
-        decoder = ResponseDecoder()
+        decoder = SerfResponseDecoder()
         try:
             while data := await self._reader.read(_CHUNK_BYTES):
                 for part in decoder.feed(data):
@@ -369,7 +369,7 @@ class SerfClient:
             self._writer.close()
 
     def _route_part(self, part: ResponsePart) -> None:
-        if isinstance(part, ResponseBody):
+        if isinstance(part, SerfResponseBody):
             self._route_body(part)
             return
         self._header_seq = part.seq
@@ -381,7 +381,7 @@ class SerfClient:
         elif not call.has_body:
             self._resolve_call(part.seq, _EMPTY_BODY)
 
-    def _route_body(self, body: ResponseBody) -> None:
+    def _route_body(self, body: SerfResponseBody) -> None:
         """Pass a body to the call or stream named in the preceding header, or drop it if that was abandoned."""
         seq, self._header_seq = self._header_seq, None
         if seq is None:
@@ -393,13 +393,13 @@ class SerfClient:
             if stream.ended:
                 del self._streams[seq]
 
-    def _resolve_call(self, seq: int, outcome: ResponseBody | SerfError) -> None:
+    def _resolve_call(self, seq: int, outcome: SerfResponseBody | SerfError) -> None:
         # Remove the call now rather than when its caller wakes up, because the next header with this sequence number
         # belongs to the call's stream.
         response = self._calls.pop(seq).response
         if response.done():
             return
-        if isinstance(outcome, ResponseBody):
+        if isinstance(outcome, SerfResponseBody):
             response.set_result(outcome)
         else:
             response.set_exception(outcome)
@@ -415,7 +415,7 @@ class SerfClient:
         self._streams.clear()
 
 
-def _discard_future(response: asyncio.Future[ResponseBody]) -> None:
+def _discard_future(response: asyncio.Future[SerfResponseBody]) -> None:
     """Cancel the future of an RPC response, or retrieve its exception so that asyncio does not log it as unhandled."""
     if not response.cancel() and not response.cancelled():
         response.exception()

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from warrener.membership.serf.rpc.protocol import ResponseBody, SerfProtocolError, decode_text
+from warrener.membership.serf.rpc.protocol import SerfProtocolError, SerfResponseBody, decode_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class SerfMember:
 
 
 @dataclass(frozen=True, slots=True)
-class MemberEvent:
+class SerfMemberEvent:
     """A change in membership.
 
     `event` is `member-join`, `member-leave`, `member-failed`, `member-update` or `member-reap`.
@@ -43,7 +43,7 @@ class MemberEvent:
 
 
 @dataclass(frozen=True, slots=True)
-class UserEvent:
+class SerfUserEvent:
     """A user event. `ltime` is its Lamport timestamp."""
 
     name: str
@@ -53,7 +53,7 @@ class UserEvent:
 
 
 @dataclass(frozen=True, slots=True)
-class QueryEvent:
+class SerfQueryEvent:
     """An incoming query. `id` is assigned by the local agent and is needed to respond."""
 
     id: int
@@ -63,24 +63,24 @@ class QueryEvent:
 
 
 @dataclass(frozen=True, slots=True)
-class OtherEvent:
+class UnknownSerfEvent:
     """An event of a type that this package does not parse."""
 
     event: str
 
 
-SerfEvent: TypeAlias = MemberEvent | UserEvent | QueryEvent | OtherEvent
+SerfEvent: TypeAlias = SerfMemberEvent | SerfUserEvent | SerfQueryEvent | UnknownSerfEvent
 
 
 @dataclass(frozen=True, slots=True)
-class QueryAck:
+class SerfQueryAck:
     """A member's acknowledgement that it received a query."""
 
     member: str
 
 
 @dataclass(frozen=True, slots=True)
-class QueryResponse:
+class SerfQueryResponse:
     """A member's response to a query."""
 
     member: str
@@ -88,14 +88,14 @@ class QueryResponse:
 
 
 @dataclass(frozen=True, slots=True)
-class QueryDone:
+class SerfQueryDone:
     """The record that marks the end of a query, sent at its deadline."""
 
 
-QueryReply: TypeAlias = QueryAck | QueryResponse
+QueryReply: TypeAlias = SerfQueryAck | SerfQueryResponse
 
 
-def parse_members(body: ResponseBody) -> tuple[SerfMember, ...]:
+def parse_members(body: SerfResponseBody) -> tuple[SerfMember, ...]:
     """Parse the member list of a response or stream record."""
     listed = body.fields.get(b"Members") or []  # The agent encodes an empty list as nil.
     if not isinstance(listed, list):
@@ -103,42 +103,42 @@ def parse_members(body: ResponseBody) -> tuple[SerfMember, ...]:
     return tuple(_parse_member(fields) for fields in listed)
 
 
-def parse_event(body: ResponseBody) -> SerfEvent:
+def parse_event(body: SerfResponseBody) -> SerfEvent:
     """Parse a record of an event stream."""
     event = decode_text(body.fields.get(b"Event"))
     if event.startswith("member-"):
-        return MemberEvent(event, parse_members(body))
+        return SerfMemberEvent(event, parse_members(body))
     if event == "query":
-        return QueryEvent(
+        return SerfQueryEvent(
             id=_parse_int(body.fields.get(b"ID")),
             name=decode_text(body.fields.get(b"Name")),
             payload=_parse_payload(body),
             ltime=_parse_int(body.fields.get(b"LTime")),
         )
     if event == "user":
-        return UserEvent(
+        return SerfUserEvent(
             name=decode_text(body.fields.get(b"Name")),
             payload=_parse_payload(body),
             ltime=_parse_int(body.fields.get(b"LTime")),
             coalesce=bool(body.fields.get(b"Coalesce")),
         )
-    return OtherEvent(event)
+    return UnknownSerfEvent(event)
 
 
-def parse_query_record(body: ResponseBody) -> QueryReply | QueryDone:
+def parse_query_record(body: SerfResponseBody) -> QueryReply | SerfQueryDone:
     """Parse a record of a query's reply stream."""
     match decode_text(body.fields.get(b"Type")):
         case "ack":
-            return QueryAck(decode_text(body.fields.get(b"From")))
+            return SerfQueryAck(decode_text(body.fields.get(b"From")))
         case "response":
-            return QueryResponse(decode_text(body.fields.get(b"From")), _parse_payload(body))
+            return SerfQueryResponse(decode_text(body.fields.get(b"From")), _parse_payload(body))
         case "done":
-            return QueryDone()
+            return SerfQueryDone()
         case other:
             raise SerfProtocolError(f"the Serf agent sent a query record of the unknown type {other!r}")
 
 
-def parse_stats(body: ResponseBody) -> dict[str, dict[str, str]]:
+def parse_stats(body: SerfResponseBody) -> dict[str, dict[str, str]]:
     """Parse the response to `stats` into its sections."""
     return {decode_text(name): _parse_string_map(section) for name, section in body.fields.items()}
 
@@ -172,7 +172,7 @@ def _parse_string_map(raw: object) -> dict[str, str]:
     return {decode_text(name): decode_text(value) for name, value in raw.items()}
 
 
-def _parse_payload(body: ResponseBody) -> bytes:
+def _parse_payload(body: SerfResponseBody) -> bytes:
     payload = body.fields.get(b"Payload") or b""
     return payload if isinstance(payload, bytes) else b""
 

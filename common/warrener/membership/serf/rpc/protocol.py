@@ -15,9 +15,9 @@ The error classes correspond to what the caller can do next:
     ├── SerfConnectionError    The agent is unreachable or has disconnected. Reconnect.
     ├── SerfTimeoutError       There was no response in time. The command may have been executed.
     ├── SerfProtocolError      The peer does not speak Serf's protocol. The connection was closed.
-    ├── StreamOverflowError    Events were read too slowly. Fetch the full state and open a new stream.
-    └── CommandRejectedError   The agent rejected the command. Retrying will not help.
-        └── KeyRejectedError   The RPC key is wrong or missing.
+    ├── SerfStreamOverflowError    Events were read too slowly. Fetch the full state and open a new stream.
+    └── SerfCommandRejectedError   The agent rejected the command. Retrying will not help.
+        └── SerfKeyRejectedError   The RPC key is wrong or missing.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ class SerfProtocolError(SerfError):
     """The agent sent data that does not follow Serf's RPC protocol."""
 
 
-class StreamOverflowError(SerfError):
+class SerfStreamOverflowError(SerfError):
     """A stream received more unread records than it can buffer."""
 
 
-class CommandRejectedError(SerfError):
+class SerfCommandRejectedError(SerfError):
     """The agent rejected a command. `reason` is the agent's error message."""
 
     def __init__(self, command: str, reason: str) -> None:
@@ -58,17 +58,17 @@ class CommandRejectedError(SerfError):
         super().__init__(f"the Serf agent refused {command}: {reason}")
 
 
-class KeyRejectedError(CommandRejectedError):
+class SerfKeyRejectedError(SerfCommandRejectedError):
     """The agent rejected a command because the RPC key is wrong or missing."""
 
 
 _KEY_REASONS = frozenset({"Invalid authentication token", "Authentication required"})
 
 
-def build_rejection_error(command: str, reason: str) -> CommandRejectedError:
+def build_rejection_error(command: str, reason: str) -> SerfCommandRejectedError:
     """Build the error for a rejected command, with the agent's message collapsed to one line."""
     reason = " ".join(reason.split())
-    return (KeyRejectedError if reason in _KEY_REASONS else CommandRejectedError)(command, reason)
+    return (SerfKeyRejectedError if reason in _KEY_REASONS else SerfCommandRejectedError)(command, reason)
 
 
 RPC_VERSION = 1
@@ -78,7 +78,7 @@ _MAX_ITEMS = 200_000
 
 
 @dataclass(frozen=True, slots=True)
-class ResponseHeader:
+class SerfResponseHeader:
     """The header of a response or stream record. `error` is empty on success."""
 
     seq: int
@@ -86,13 +86,13 @@ class ResponseHeader:
 
 
 @dataclass(frozen=True, slots=True)
-class ResponseBody:
+class SerfResponseBody:
     """The body of a Serf RPC response or stream record. It belongs to the header that precedes it."""
 
     fields: Mapping[bytes, Any]
 
 
-ResponsePart: TypeAlias = ResponseHeader | ResponseBody
+ResponsePart: TypeAlias = SerfResponseHeader | SerfResponseBody
 
 
 def encode_request(command: str, seq: int, body: Mapping[str, object] | None = None) -> bytes:
@@ -110,7 +110,7 @@ def decode_text(raw: object) -> str:
     return raw.decode("utf-8", errors="backslashreplace")
 
 
-class ResponseDecoder:
+class SerfResponseDecoder:
     """Incrementally decodes a byte stream into headers and bodies, however the stream is split into chunks.
 
     After a `SerfProtocolError`, the decoder is unusable, because the start of the next object is unknown.
@@ -144,8 +144,8 @@ def _parse_part(item: object) -> ResponsePart:
     if not isinstance(item, dict):
         raise SerfProtocolError(f"the Serf agent sent {type(item).__name__} instead of a response")
     if b"Seq" not in item or b"Error" not in item:
-        return ResponseBody(item)
+        return SerfResponseBody(item)
     seq = item[b"Seq"]
     if not isinstance(seq, int):
         raise SerfProtocolError("the Serf agent sent a response whose Seq is not a number")
-    return ResponseHeader(seq, decode_text(item[b"Error"]))
+    return SerfResponseHeader(seq, decode_text(item[b"Error"]))

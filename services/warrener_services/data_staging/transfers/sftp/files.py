@@ -20,9 +20,9 @@ import structlog
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, describe_error
 from warrener.fs.threads import run_in_thread
 from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool, SshHost
-from warrener.transfers.base import RETRY_DELAYS_S, SourceFile, TransferredFile
+from warrener.transfers.base import RETRY_DELAYS_S, TransferredFile, TransferSourceFile
 from warrener.transfers.receiver import CHUNK_BYTES, MIN_RESUMABLE_BYTES, verify_transfer
-from warrener.transfers.ssh import DirectCopier, SshLocation
+from warrener.transfers.ssh import SshHostToHostCopier, SshLocation
 
 if TYPE_CHECKING:
     import asyncssh
@@ -210,7 +210,7 @@ _RESUME_OVERLAP_BYTES: Final = 8 * 1024 * 1024
 """This much of the end of an interrupted upload is sent again, because its blocks may have arrived out of order."""
 
 
-def is_resumable(source: SourceFile) -> bool:
+def is_resumable(source: TransferSourceFile) -> bool:
     """Return whether a source is seekable and large enough for an interrupted upload to be resumed."""
     return source.seekable and (source.size_bytes or 0) >= MIN_RESUMABLE_BYTES
 
@@ -224,9 +224,9 @@ class SftpUpload:
     def __init__(
         self,
         hosts: SshConnectionPool,
-        direct: DirectCopier | None,
+        direct: SshHostToHostCopier | None,
         host: SshHost,
-        source: SourceFile,
+        source: TransferSourceFile,
         path: str,
         *,
         staged: bool,

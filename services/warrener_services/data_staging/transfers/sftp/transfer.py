@@ -26,14 +26,14 @@ from warrener.core.errors import (
 )
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import (
-    DirectoryTransfer,
-    Manifest,
-    SourceFile,
+    DirectoryCapableTransfer,
+    DirectoryManifest,
     TransferContext,
     TransferInterruptedError,
     TransferredFile,
+    TransferSourceFile,
 )
-from warrener.transfers.directories import (
+from warrener.transfers.directory_listing import (
     PLACEHOLDER_NAME,
     DirectoryEntry,
     get_base_dir,
@@ -41,7 +41,14 @@ from warrener.transfers.directories import (
     list_matching_files,
 )
 from warrener.transfers.receiver import build_no_space_error
-from warrener.transfers.ssh import DIRECT_COPIERS, SshLocation, SshRoot, is_within, normalize_ssh_url, resolve_location
+from warrener.transfers.ssh import (
+    DIRECT_COPIERS,
+    AllowedSshDirectory,
+    SshLocation,
+    is_within,
+    normalize_ssh_url,
+    resolve_location,
+)
 from warrener_services.data_staging.transfers.sftp.files import (
     ResumableSftpFile,
     SftpUpload,
@@ -60,14 +67,14 @@ _LIST_TIMEOUT_S: Final = 600.0
 """The timeout for listing one directory."""
 
 
-class SftpTransfer(DirectoryTransfer):
+class SftpTransfer(DirectoryCapableTransfer):
     """Copies files and directories to, from and between SSH hosts."""
 
     def __init__(self, roots: Sequence[str], hosts: SshConnectionPool, direct: Sequence[str] = ()) -> None:
-        self._roots = [SshRoot.parse(root) for root in roots]
+        self._roots = [AllowedSshDirectory.parse(root) for root in roots]
         self._hosts = hosts
         self._direct = DIRECT_COPIERS.load("ssh")(hosts, direct) if direct else None
-        self._real_roots: dict[SshRoot, str] = {}
+        self._real_roots: dict[AllowedSshDirectory, str] = {}
         """The path of each root after resolving symlinks."""
         self._created_dirs: set[tuple[str, str]] = set()
         """The staging directories that have already been created, by host and path."""
@@ -80,7 +87,7 @@ class SftpTransfer(DirectoryTransfer):
         return normalize_ssh_url(location)
 
     @asynccontextmanager
-    async def open(self, location: str) -> AsyncIterator[SourceFile]:
+    async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
         remote, root = resolve_location(self._roots, location, writing=False)
         async with self._open_session(remote, f"cannot stage {location}") as session:
             path = await self._resolve_path(session, remote.path, root, location)
@@ -91,7 +98,7 @@ class SftpTransfer(DirectoryTransfer):
                 raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is {problem}")
             file = ResumableSftpFile(self._hosts, remote.ssh_host, path, attributes)
             try:
-                yield SourceFile(
+                yield TransferSourceFile(
                     location,
                     file.iter_chunks,
                     attributes.size,
@@ -103,7 +110,7 @@ class SftpTransfer(DirectoryTransfer):
                 with suppress(UnavailableError):
                     await file.close()
 
-    async def store(self, source: SourceFile, location: str) -> TransferredFile:
+    async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
         remote, root = resolve_location(self._roots, location, writing=True)
         async with self._open_session(remote, f"cannot stage {source.name} to {location}") as session:
             directory = posixpath.dirname(remote.path)
@@ -117,7 +124,7 @@ class SftpTransfer(DirectoryTransfer):
             await (await self._hosts.get_sftp(remote.ssh_host)).posix_rename(part, remote.path)
             return uploaded
 
-    async def store_staged(self, source: SourceFile, location: str) -> TransferredFile:
+    async def store_staged(self, source: TransferSourceFile, location: str) -> TransferredFile:
         remote, root = resolve_location(self._roots, location, writing=True)
         directory = posixpath.dirname(remote.path)
         async with self._open_session(remote, f"cannot stage {source.name} to {location}") as session:
@@ -131,12 +138,14 @@ class SftpTransfer(DirectoryTransfer):
                 self._created_dirs.discard((remote.host_name, directory))  # The directory may no longer exist.
                 raise
 
-    async def build_manifest(self, location: str) -> Manifest:
+    async def build_manifest(self, location: str) -> DirectoryManifest:
         directory = get_base_dir(location)
         remote, root = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=False)
         async with self._open_session(remote, f"cannot stage {location}") as session:
             top = await self._resolve_path(session, posixpath.dirname(remote.path), root, directory)
-            return Manifest(directory, await list_matching_files(partial(_list_directory, session, top), location))
+            return DirectoryManifest(
+                directory, await list_matching_files(partial(_list_directory, session, top), location)
+            )
 
     async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
         remote, _ = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=False)
@@ -203,7 +212,7 @@ class SftpTransfer(DirectoryTransfer):
                 f"but {checksums[mismatched[0]]} was expected",
             )
 
-    async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: SshRoot, url: str) -> str:
+    async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: AllowedSshDirectory, url: str) -> str:
         """Resolve the symlinks in a remote path. Raises `TaskFailedError` if the result is outside the root."""
         if root not in self._real_roots:
             self._real_roots[root] = str(await session.realpath(root.directory))
@@ -214,7 +223,9 @@ class SftpTransfer(DirectoryTransfer):
             )
         return found
 
-    async def _make_directory(self, session: asyncssh.SFTPClient, directory: str, root: SshRoot, url: str) -> None:
+    async def _make_directory(
+        self, session: asyncssh.SFTPClient, directory: str, root: AllowedSshDirectory, url: str
+    ) -> None:
         """Create a remote directory and its parents, after checking that no symlink leads outside the root."""
         remote = await _find_existing_ancestor(session, directory, root)
         await self._resolve_path(session, remote, root, url)
@@ -249,7 +260,7 @@ class SftpTransfer(DirectoryTransfer):
             ) from error
 
 
-def _build_partial_name(source: SourceFile, path: str) -> str:
+def _build_partial_name(source: TransferSourceFile, path: str) -> str:
     """Return the temporary name under which a file is uploaded.
 
     A large file always gets the same name, so that an interrupted upload can be found and resumed.
@@ -276,14 +287,16 @@ async def _list_directory(session: asyncssh.SFTPClient, top: str, path: str, max
     return found[:maximum]
 
 
-async def _find_existing_ancestor(session: asyncssh.SFTPClient, directory: str, root: SshRoot) -> str:
+async def _find_existing_ancestor(session: asyncssh.SFTPClient, directory: str, root: AllowedSshDirectory) -> str:
     """Return the directory if it exists, or else its nearest existing ancestor."""
     while directory != root.directory and not await session.exists(directory):
         directory = posixpath.dirname(directory)
     return directory
 
 
-async def _check_free_space(session: asyncssh.SFTPClient, directory: str, source: SourceFile, location: str) -> None:
+async def _check_free_space(
+    session: asyncssh.SFTPClient, directory: str, source: TransferSourceFile, location: str
+) -> None:
     """Raise `TaskFailedError` if a file does not fit on the remote disk."""
     free_bytes = await _get_free_bytes(session, directory)
     if free_bytes is not None and (source.size_bytes or 0) > free_bytes:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
-from warrener.db.rows.events import WakeReason
+from warrener.db.rows.events import TaskWakeReason
 from warrener.events.journal import EventJournal
 from warrener.messages.sensors import SensorCheck, SensorResult
 
@@ -37,7 +37,7 @@ class ConditionResult(NamedTuple):
         awaited_runs: The active runs without which the condition cannot be met.
     """
 
-    reason: WakeReason | None
+    reason: TaskWakeReason | None
     message: str
     value: Json = None
     interests: Sequence[tuple[str, str]] = ()
@@ -68,7 +68,7 @@ class SensorCache:
 
 
 @dataclass(slots=True)
-class CheckContext:
+class WaitCheckContext:
     """The data shared by all wait condition checks in one transaction.
 
     It caches query results, because thousands of waits may need the same query.

@@ -11,24 +11,31 @@ from datetime import datetime
 from functools import partial
 
 from warrener.core.timezones import format_timestamp
-from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, DatasetVersionRow, JournalEntryRow, WaitRow, WakeReason
-from warrener.events.conditions import (
+from warrener.db.rows.events import (
+    ANY_KEY,
+    INHERITANCE_TOPIC,
+    DatasetVersionRow,
+    EventJournalEntryRow,
+    TaskWaitRow,
+    TaskWakeReason,
+)
+from warrener.events.datasets import serialize_version
+from warrener.events.topics import format_topic, split_data_path
+from warrener.events.wait_conditions import (
     DatasetCondition,
     EventCondition,
     dump_conditions,
 )
-from warrener.events.datasets import serialize_version
-from warrener.events.topics import format_topic, split_data_path
-from warrener.scheduling.partitions import rank_version_state
+from warrener.scheduling.dataset_paths import rank_version_state
 from warrener.workflow.templates.compiler import evaluate_condition
-from warrener.workflow.templates.filters import RenderBudget
+from warrener.workflow.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
-    CheckContext,
     ConditionResult,
+    WaitCheckContext,
     format_names,
 )
-from warrener_services.scheduler.events.rendering import wrap_template_errors
+from warrener_services.scheduler.events.data_templates import wrap_template_errors
 
 _PAGE_SIZE = 200
 _MAX_EXCERPT_LENGTH = 100
@@ -36,7 +43,7 @@ _EVENT_COST, _CHARACTER_COST = 20_000, 50
 
 
 def check_events(
-    check_context: CheckContext, wait: WaitRow, condition: EventCondition, taken: Container[int]
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: EventCondition, taken: Container[int]
 ) -> ConditionResult:
     """Check whether the events that a task waits for have arrived, reading the journal from where the last check ended.
 
@@ -67,7 +74,7 @@ def check_events(
         events, progress.events = progress.events, []
         value = dict(zip(found.values(), events, strict=True)) if len(topics) > 1 else events
         value = events[0] if len(topics) == 1 and condition.first is None else value
-        return ConditionResult(WakeReason.MET, f"the event {format_names([*found.values()])}{key}", value)
+        return ConditionResult(TaskWakeReason.MET, f"the event {format_names([*found.values()])}{key}", value)
     missing = [name for name in condition.names if len(topics) == 1 or name not in found.values()]
     summary = f"the event {format_names(missing)}{key}"
     if condition.match is not None:
@@ -85,8 +92,8 @@ def check_events(
 
 
 def _read_next_entries(
-    check_context: CheckContext, wait: WaitRow, condition: EventCondition, start_offset: int
-) -> tuple[list[JournalEntryRow], int]:
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: EventCondition, start_offset: int
+) -> tuple[list[EventJournalEntryRow], int]:
     """Return the next journal entries that an event condition must examine, and the offset that they are complete to.
 
     Entries after `start_offset` arrived during the wait, so they are included regardless of their timestamps.
@@ -112,7 +119,7 @@ def _read_next_entries(
     ), end
 
 
-def _matches(check_context: CheckContext, condition: EventCondition, entry: JournalEntryRow) -> bool:
+def _matches(check_context: WaitCheckContext, condition: EventCondition, entry: EventJournalEntryRow) -> bool:
     check_context.journal.cost += _EVENT_COST + _CHARACTER_COST * (len(entry.body) + len(condition.match or ""))
     if condition.match is None:
         return True
@@ -123,11 +130,11 @@ def _matches(check_context: CheckContext, condition: EventCondition, entry: Jour
         return evaluate_condition(
             condition.match,
             {**condition.variables, "event": json.loads(entry.body)},
-            RenderBudget(eval_budget=eval_budget),
+            TemplateOutputBudget(eval_budget=eval_budget),
         )
 
 
-def _format_excerpt(entry: JournalEntryRow) -> str:
+def _format_excerpt(entry: EventJournalEntryRow) -> str:
     return (
         f"at {format_timestamp(entry.at.replace(microsecond=0))}: "
         f"{entry.body[:_MAX_EXCERPT_LENGTH]}{'…' * (len(entry.body) > _MAX_EXCERPT_LENGTH)}"
@@ -139,7 +146,9 @@ EXPECTED_TOPIC_PREFIX = "promised:"
 _PARTITION_COST = 30_000
 
 
-def check_partitions(check_context: CheckContext, wait: WaitRow, condition: DatasetCondition) -> ConditionResult:
+def check_partitions(
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: DatasetCondition
+) -> ConditionResult:
     """Check whether enough of the data set partitions that a task waits for have a usable version.
 
     The runs that are expected to produce the missing partitions inherit the waiting task's priority.
@@ -150,9 +159,9 @@ def check_partitions(check_context: CheckContext, wait: WaitRow, condition: Data
     )
 
 
-def _evaluate_partitions(check_context: CheckContext, project: str, condition: DatasetCondition) -> ConditionResult:
+def _evaluate_partitions(check_context: WaitCheckContext, project: str, condition: DatasetCondition) -> ConditionResult:
     if not condition.paths:
-        return ConditionResult(WakeReason.MET, "an empty list of times", [])
+        return ConditionResult(TaskWakeReason.MET, "an empty list of times", [])
     journal, partitions = check_context.journal, {path: split_data_path(project, path) for path in condition.paths}
     journal.cost += _PARTITION_COST * len(partitions)
     newest, name = journal.rows.get_latest_versions(partitions.values()), partitions[condition.paths[0]][0]
@@ -166,7 +175,7 @@ def _evaluate_partitions(check_context: CheckContext, project: str, condition: D
     if len(usable) >= (condition.at_least or len(partitions)):
         message = format_names([path for path in partitions if path not in blockers]) + count
         value = [*map(serialize_version, usable)] if condition.is_window else serialize_version(usable[0])
-        return ConditionResult(WakeReason.MET, message, value, read_offsets=[row.offset for row in usable])
+        return ConditionResult(TaskWakeReason.MET, message, value, read_offsets=[row.offset for row in usable])
     keys = [partitions[path][1] for path in blockers]
     producers = {
         row.wait.partition("/")[0]

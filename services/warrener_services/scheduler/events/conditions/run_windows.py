@@ -23,43 +23,52 @@ from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import SECOND, format_timestamp
-from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, TimedRun, WaitRow, WakeReason
-from warrener.db.rows.schedules import BackfillRow, OccurrenceRow, OccurrenceState, ScheduleRow, build_schedule_name
-from warrener.events.conditions import (
-    MemberState,
-    RunsCondition,
-    WindowMembers,
+from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
+from warrener.db.rows.schedules import (
+    BackfillRow,
+    ScheduleOccurrenceRow,
+    ScheduleOccurrenceState,
+    ScheduleRow,
+    build_schedule_name,
+)
+from warrener.events.journal import EventJournal
+from warrener.events.topics import format_topic
+from warrener.events.wait_conditions import (
+    RunWindowCondition,
+    RunWindowMembers,
+    RunWindowMemberState,
     dump_conditions,
     load_conditions,
 )
-from warrener.events.graph import find_shortest_cycle
-from warrener.events.journal import EventJournal
-from warrener.events.topics import format_topic
+from warrener.events.workflow_links import find_shortest_cycle
+from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, RelativeTimeWindow, parse_window
 from warrener.scheduling.timetables.schedule import EPSILON, NEVER_DUE
-from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, TimeWindow, parse_window
 from warrener.workflow.planning.graph import format_cycle
 from warrener.workflow.spec.schedule import load_schedule
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
-    CheckContext,
     ConditionResult,
+    WaitCheckContext,
     format_names,
 )
 from warrener_services.scheduler.events.wait_changes import list_open_waits
 
 _STATE_LABELS: dict[str, str] = {
-    MemberState.BEFORE_FIRST: "before the first run",
-    MemberState.PURGED: "outcome purged",
-    MemberState.RESTARTING: "about to run again",
+    RunWindowMemberState.BEFORE_FIRST: "before the first run",
+    RunWindowMemberState.PURGED: "outcome purged",
+    RunWindowMemberState.RESTARTING: "about to run again",
 }
 _FAILED_STATES = (RunState.FAILED, RunState.CANCELLED)
-_ADVICE: dict[str, str] = {MemberState.BEFORE_FIRST: "before_first: ignore", MemberState.SKIPPED: "skipped: ok"}
+_ADVICE: dict[str, str] = {
+    RunWindowMemberState.BEFORE_FIRST: "before_first: ignore",
+    RunWindowMemberState.SKIPPED: "skipped: ok",
+}
 _RESTART_POLL = 5 * SECOND
 """A rejected restart produces no event, so the window is checked again after this interval."""
 _MAX_ROWS = 5 * MAX_WINDOW_MEMBERS
 _MEMBER_COST, _SEARCH_COST = 50_000, 10_000
 _Member = tuple[str, RunId | None]
-"""The `MemberState` or `RunState` of a member, and its run if it has one."""
+"""The `RunWindowMemberState` or `RunState` of a member, and its run if it has one."""
 
 
 def get_time_key(logical: datetime | None) -> str:
@@ -67,7 +76,9 @@ def get_time_key(logical: datetime | None) -> str:
     return "" if logical is None else format_timestamp(logical)
 
 
-def check_run_window(check_context: CheckContext, wait: WaitRow, condition: RunsCondition) -> ConditionResult:
+def check_run_window(
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: RunWindowCondition
+) -> ConditionResult:
     """Check whether the runs that a task waits for, such as a workflow's runs in `TODAY-6..TODAY`, have succeeded.
 
     Raises:
@@ -91,14 +102,14 @@ def check_run_window(check_context: CheckContext, wait: WaitRow, condition: Runs
     return found
 
 
-def _get_awaited_runs(check_context: CheckContext, run: str) -> set[str]:
+def _get_awaited_runs(check_context: WaitCheckContext, run: str) -> set[str]:
     def load_stored() -> set[str]:
         waits = list_open_waits(check_context.journal, run, MAX_INTEREST_KEYS)
         return {
             other
             for wait in waits
             for condition in load_conditions(wait)
-            if isinstance(condition, RunsCondition)
+            if isinstance(condition, RunWindowCondition)
             for other in condition.progress.awaited_runs
         }
 
@@ -106,8 +117,8 @@ def _get_awaited_runs(check_context: CheckContext, run: str) -> set[str]:
 
 
 def _evaluate_window(
-    journal: EventJournal, project: str, condition: RunsCondition
-) -> tuple[ConditionResult, WindowMembers | None]:
+    journal: EventJournal, project: str, condition: RunWindowCondition
+) -> tuple[ConditionResult, RunWindowMembers | None]:
     """Evaluate a wait for a workflow's runs, and return the result and the runs or times that fall within its window.
 
     The second value is None if those must be determined again at the next check.
@@ -137,7 +148,7 @@ def _evaluate_window(
         *(key for run in runs.values() for key in (get_time_key(run.time), get_time_key(None))),
     }
     is_resolved = not members.missing or (
-        members.missing_state is MemberState.BEFORE_FIRST and condition.before_first == "ignore"
+        members.missing_state is RunWindowMemberState.BEFORE_FIRST and condition.before_first == "ignore"
     )
     keys = keys if is_resolved and member_states and len(keys) <= MAX_INTEREST_KEYS else {ANY_KEY}
     found = (
@@ -153,7 +164,7 @@ def _evaluate_window(
         message=found.message + (f" (recomputed for workflow version {members.version})" if members.version else ""),
         interests=interests,
         recheck_at=journal.now + _RESTART_POLL
-        if any(state == MemberState.RESTARTING for state, _ in member_states.values())
+        if any(state == RunWindowMemberState.RESTARTING for state, _ in member_states.values())
         else None,
         search_count=searches,
     )
@@ -172,8 +183,8 @@ def _was_rescheduled(row: ScheduleRow, texts: Sequence[str]) -> bool:
 
 
 def _resolve_members(
-    journal: EventJournal, name: str, row: ScheduleRow | None, condition: RunsCondition, *, has_waited: bool
-) -> WindowMembers:
+    journal: EventJournal, name: str, row: ScheduleRow | None, condition: RunWindowCondition, *, has_waited: bool
+) -> RunWindowMembers:
     window, (start, end) = parse_window(condition.runs), condition.interval
     is_scheduled = row is not None and row.deployed.rule is not None
     if window.counts_runs:
@@ -182,20 +193,21 @@ def _resolve_members(
         between = journal.rows.list_runs_between(name, start, end, MAX_WINDOW_MEMBERS + 1)
         found = tuple(run.run for run in reversed(between))
         if (purged_until := journal.rows.get_purged_until(name)) is not None and start <= purged_until:
-            return WindowMembers(runs=found, missing=1, missing_state=MemberState.PURGED)
+            return RunWindowMembers(runs=found, missing=1, missing_state=RunWindowMemberState.PURGED)
         if len(found) < (condition.at_least or 1) and (has_waited or (end > journal.now and not condition.is_own)):
-            return WindowMembers(is_pending=True)
+            return RunWindowMembers(is_pending=True)
         if not found:
             earlier_runs = journal.rows.list_runs_between(name, MIN_DATETIME, start, 1)
-            return WindowMembers(
-                missing=1, missing_state=MemberState.SKIPPED if earlier_runs else MemberState.BEFORE_FIRST
+            return RunWindowMembers(
+                missing=1,
+                missing_state=RunWindowMemberState.SKIPPED if earlier_runs else RunWindowMemberState.BEFORE_FIRST,
             )
-        members, count = WindowMembers(runs=found), len(found)
+        members, count = RunWindowMembers(runs=found), len(found)
     else:
         times = _list_logical_times(journal, row, start, end)
-        members, count = WindowMembers(times=tuple(times)), len(times)
+        members, count = RunWindowMembers(times=tuple(times)), len(times)
         if not times and condition.is_own:
-            return WindowMembers(missing=1, missing_state=MemberState.BEFORE_FIRST)
+            return RunWindowMembers(missing=1, missing_state=RunWindowMemberState.BEFORE_FIRST)
     if not (condition.at_least or 1) <= count <= MAX_WINDOW_MEMBERS:
         count_text = f"more than {MAX_WINDOW_MEMBERS:,}" if count > MAX_WINDOW_MEMBERS else f"{count or 'no'}"
         message = (
@@ -208,11 +220,11 @@ def _resolve_members(
 
 
 def _resolve_last_runs(
-    journal: EventJournal, name: str, window: TimeWindow, before: datetime, *, is_scheduled: bool
-) -> WindowMembers:
+    journal: EventJournal, name: str, window: RelativeTimeWindow, before: datetime, *, is_scheduled: bool
+) -> RunWindowMembers:
     """Return the runs that a `LAST_RUN` or `LAST_SUCCESS` window refers to. Runs with one scheduled time count once."""
     states, count = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
-    found: dict[object, TimedRun] = {}
+    found: dict[object, RunWithLogicalTime] = {}
     while len(found) < count:
         page = journal.rows.list_latest_runs(name, before, states, count)
         for run in page:
@@ -223,10 +235,10 @@ def _resolve_last_runs(
     purged_until = journal.rows.get_purged_until(name)
     known = [run.run for run in found.values() if purged_until is None or run.time > purged_until]
     last = known[-window.last : count]
-    return WindowMembers(
+    return RunWindowMembers(
         runs=tuple(reversed(last)),
         missing=window.size - len(last),
-        missing_state=MemberState.PURGED if purged_until else MemberState.BEFORE_FIRST,
+        missing_state=RunWindowMemberState.PURGED if purged_until else RunWindowMemberState.BEFORE_FIRST,
     )
 
 
@@ -250,18 +262,22 @@ def _list_logical_times(journal: EventJournal, row: ScheduleRow, start: datetime
 
 
 def _get_run_states(
-    journal: EventJournal, row: ScheduleRow | None, members: Sequence[RunId], runs: Mapping[RunId, TimedRun]
+    journal: EventJournal, row: ScheduleRow | None, members: Sequence[RunId], runs: Mapping[RunId, RunWithLogicalTime]
 ) -> dict[str, _Member]:
     """Return the state of each awaited run. A later run with the same logical time replaces a failed one."""
-    member_states = {run: (_get_run_state(runs[run]) if run in runs else MemberState.PURGED, run) for run in members}
+    member_states = {
+        run: (_get_run_state(runs[run]) if run in runs else RunWindowMemberState.PURGED, run) for run in members
+    }
     failed = {
         item.time.isoformat(): item.run
-        for item in sorted(runs.values(), key=TimedRun.get_sort_key)
+        for item in sorted(runs.values(), key=RunWithLogicalTime.get_sort_key)
         if _get_run_state(item) in _FAILED_STATES
     }
     latest = _get_time_states(journal, row, [*failed]) if failed and row is not None and row.deployed.rule else {}
     replaced = {
-        failed[text]: item for text, item in latest.items() if item[0] == MemberState.EXPECTED or item[1] is not None
+        failed[text]: item
+        for text, item in latest.items()
+        if item[0] == RunWindowMemberState.EXPECTED or item[1] is not None
     }
     return {f"run {run}": replaced.get(run, item) for run, item in member_states.items()}
 
@@ -283,9 +299,9 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
     for backfill, time in product(backfills, times):
         repeats = backfill.force or backfill.only_failed
         if _is_pending_in_backfill(backfill, time) and (
-            repeats or OccurrenceState.STARTED not in occurrence_states[time]
+            repeats or ScheduleOccurrenceState.STARTED not in occurrence_states[time]
         ):
-            occurrence_states[time].add(OccurrenceState.WAITING)
+            occurrence_states[time].add(ScheduleOccurrenceState.WAITING)
     first = journal.tx.occurrences.get_first_scheduled_time(row.name) or row.next_at
     found = {**_get_archived_runs(history), **{item.run: item for item in journal.rows.list_runs_between(*span)}}
     runs = {item.time: item for item in sorted(found.values(), key=_get_run_rank)}
@@ -296,9 +312,9 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
             member_states[text] = _get_state_without_run(row, time, occurrence_states[time], first), None
         elif (
             _get_run_state(run) in _FAILED_STATES
-            and _get_state_without_run(row, time, occurrence_states[time], first) == MemberState.EXPECTED
+            and _get_state_without_run(row, time, occurrence_states[time], first) == RunWindowMemberState.EXPECTED
         ):
-            member_states[text] = MemberState.EXPECTED, None
+            member_states[text] = RunWindowMemberState.EXPECTED, None
         else:
             member_states[text] = _get_run_state(run), run.run
     return member_states
@@ -310,9 +326,9 @@ def _is_pending_in_backfill(backfill: BackfillRow, time: datetime) -> bool:
     return is_pending and backfill.begins_at <= time < backfill.ends_at
 
 
-def _get_archived_runs(occurrences: Sequence[OccurrenceRow]) -> dict[RunId, TimedRun]:
+def _get_archived_runs(occurrences: Sequence[ScheduleOccurrenceRow]) -> dict[RunId, RunWithLogicalTime]:
     return {
-        occurrence.run: TimedRun(
+        occurrence.run: RunWithLogicalTime(
             occurrence.logical_time, occurrence.run, occurrence.run_state, occurrence.run_finished_at
         )
         for occurrence in occurrences
@@ -320,11 +336,11 @@ def _get_archived_runs(occurrences: Sequence[OccurrenceRow]) -> dict[RunId, Time
     }
 
 
-def _get_run_state(run: TimedRun) -> str:
-    return MemberState.RESTARTING if run.is_restarting else run.state
+def _get_run_state(run: RunWithLogicalTime) -> str:
+    return RunWindowMemberState.RESTARTING if run.is_restarting else run.state
 
 
-def _get_run_rank(run: TimedRun) -> tuple[bool, bool, datetime, str]:
+def _get_run_rank(run: RunWithLogicalTime) -> tuple[bool, bool, datetime, str]:
     """Return a sort key that picks, as the maximum, the run that counts among several with the same logical time.
 
     An unfinished run wins, and otherwise the last one that was not cancelled.
@@ -342,35 +358,39 @@ def _get_state_without_run(
 ) -> str:
     if occurrence_states:
         return (
-            MemberState.EXPECTED
-            if OccurrenceState.WAITING in occurrence_states
-            else MemberState.PURGED
-            if OccurrenceState.STARTED in occurrence_states
-            else MemberState.SKIPPED
+            RunWindowMemberState.EXPECTED
+            if ScheduleOccurrenceState.WAITING in occurrence_states
+            else RunWindowMemberState.PURGED
+            if ScheduleOccurrenceState.STARTED in occurrence_states
+            else RunWindowMemberState.SKIPPED
         )
     if row.deployed.rule is None:
-        return MemberState.SKIPPED
+        return RunWindowMemberState.SKIPPED
     timetable = load_schedule(row.deployed.rule).timetable
     if time <= row.deployed.since or time < timetable.begins_at:
         return (
-            MemberState.EXPECTED
+            RunWindowMemberState.EXPECTED
             if time == row.next_at
-            else MemberState.SKIPPED
+            else RunWindowMemberState.SKIPPED
             if first and first < time
-            else MemberState.BEFORE_FIRST
+            else RunWindowMemberState.BEFORE_FIRST
         )
-    return MemberState.EXPECTED if time > row.cursor and timetable.seek(time - EPSILON) == time else MemberState.SKIPPED
+    return (
+        RunWindowMemberState.EXPECTED
+        if time > row.cursor and timetable.seek(time - EPSILON) == time
+        else RunWindowMemberState.SKIPPED
+    )
 
 
-def _decide_window(condition: RunsCondition, member_states: Mapping[str, _Member]) -> ConditionResult:
+def _decide_window(condition: RunWindowCondition, member_states: Mapping[str, _Member]) -> ConditionResult:
     """Decide from the states of the awaited runs whether the wait for them is met, has failed or is still pending."""
     outcomes: dict[str, str] = {
         RunState.SUCCEEDED: "met",
         RunState.FAILED: condition.failed,
         RunState.CANCELLED: condition.failed,
-        MemberState.BEFORE_FIRST: condition.before_first,
-        MemberState.SKIPPED: "ignore" if condition.skipped == "ok" else "fail",
-        MemberState.PURGED: "fail",
+        RunWindowMemberState.BEFORE_FIRST: condition.before_first,
+        RunWindowMemberState.SKIPPED: "ignore" if condition.skipped == "ok" else "fail",
+        RunWindowMemberState.PURGED: "fail",
     }
     by_outcome = defaultdict[str, list[str]](list)
     for name, (state, run) in member_states.items():
@@ -380,14 +400,14 @@ def _decide_window(condition: RunsCondition, member_states: Mapping[str, _Member
     states = [state for state, _ in member_states.values()]
     others = "".join(
         f", {states.count(candidate):,} {_STATE_LABELS.get(candidate, candidate)}"
-        for candidate in (MemberState.BEFORE_FIRST, MemberState.SKIPPED, MemberState.PURGED)
+        for candidate in (RunWindowMemberState.BEFORE_FIRST, RunWindowMemberState.SKIPPED, RunWindowMemberState.PURGED)
         if candidate in states
     )
     message = f"{condition.workflow} in {condition.runs}: {len(by_outcome['met']):,} of {len(states):,}{others}"
     needed = condition.at_least or len(states) - len(by_outcome["ignore"])
     if len(by_outcome["met"]) >= needed:
         return ConditionResult(
-            WakeReason.MET, message, [run for state, run in member_states.values() if state == RunState.SUCCEEDED]
+            TaskWakeReason.MET, message, [run for state, run in member_states.values() if state == RunState.SUCCEEDED]
         )
     if (spare := len(by_outcome["met"]) + len(by_outcome["wait"]) - needed) < 0:
         fields = " and ".join(
@@ -396,7 +416,7 @@ def _decide_window(condition: RunsCondition, member_states: Mapping[str, _Member
         advice = f". Backfill the missing runs and retry, or accept them with {fields}" if fields else ""
         lacking = format_names(by_outcome["fail"] or by_outcome["ignore"])
         return ConditionResult(
-            WakeReason.UPSTREAM_FAILED, f"the wait cannot be satisfied: {message}; unavailable: {lacking}{advice}"
+            TaskWakeReason.UPSTREAM_FAILED, f"the wait cannot be satisfied: {message}; unavailable: {lacking}{advice}"
         )
     active = [run for state, run in member_states.values() if run and state not in outcomes][:MAX_INTEREST_KEYS]
     running = {run for state, run in member_states.values() if state == RunState.RUNNING}

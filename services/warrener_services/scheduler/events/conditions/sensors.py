@@ -17,23 +17,23 @@ from urllib.parse import urlsplit
 
 from warrener.core import task_queues
 from warrener.core.ids import TaskRef
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import format_timestamp
-from warrener.db.rows.events import WaitRow, WakeReason
+from warrener.db.rows.events import TaskWaitRow, TaskWakeReason
 from warrener.events.circuits import CIRCUIT_TOPIC, grant_probe
-from warrener.events.conditions import (
+from warrener.events.topics import compute_short_digest, format_deferred_topic, format_topic
+from warrener.events.wait_conditions import (
     CallbackCondition,
-    CallbackProgress,
-    Cancellation,
+    CallbackWaitState,
     ExternalJob,
-    PollProgress,
+    ExternalJobCancellation,
+    PollingWaitState,
     SensorCondition,
 )
-from warrener.events.topics import compute_short_digest, format_deferred_topic, format_topic
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
 from warrener.scheduling.retries import format_duration
-from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult, SensorRequest
+from warrener_services.scheduler.events.conditions.base import ConditionResult, SensorRequest, WaitCheckContext
 
 SENSOR_TOPIC = "sensor"
 """The topic through which waits are notified of sensor results."""
@@ -42,7 +42,11 @@ _MIN_FAILURES_TO_BLOCK = 2
 
 
 def poll_sensor(
-    check_context: CheckContext, wait: WaitRow, request: SensorRequest, interval: timedelta, progress: PollProgress
+    check_context: WaitCheckContext,
+    wait: TaskWaitRow,
+    request: SensorRequest,
+    interval: timedelta,
+    progress: PollingWaitState,
 ) -> tuple[SensorResult | None, ConditionResult]:
     """Return a worker's new result for a file, URL or job check, and request another check if one is due.
 
@@ -78,7 +82,7 @@ def poll_sensor(
     return None, pending._replace(recheck_at=now + min(interval, _REQUEST_RETRY_INTERVAL))
 
 
-def _is_blocked_by_circuit(circuit: Circuit, progress: PollProgress, now: datetime) -> bool:
+def _is_blocked_by_circuit(circuit: Circuit, progress: PollingWaitState, now: datetime) -> bool:
     """Return whether a file, URL or job check must be postponed because its target's circuit breaker is open.
 
     A single broken URL or job can open a circuit and use up all of its probes. Unless an operator opened it, a circuit
@@ -90,14 +94,14 @@ def _is_blocked_by_circuit(circuit: Circuit, progress: PollProgress, now: dateti
     return is_recent and progress.failures >= _MIN_FAILURES_TO_BLOCK
 
 
-def check_sensor(check_context: CheckContext, wait: WaitRow, condition: SensorCondition) -> ConditionResult:
+def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: SensorCondition) -> ConditionResult:
     """Check whether a file or URL exists and has been unchanged for long enough."""
     progress = condition.progress
     check = SensorCheck(type=condition.type, location=condition.location, done_marker=condition.done)
     request = SensorRequest(check, TaskKind.STAGE.value, condition.site, _get_host_circuit(condition.location))
     result, pending = poll_sensor(check_context, wait, request, condition.every, progress)
     if result is not None and result.state == "rejected":
-        return ConditionResult(WakeReason.REJECTED, f"{condition.display_location}: {result.message}")
+        return ConditionResult(TaskWakeReason.REJECTED, f"{condition.display_location}: {result.message}")
     if result is not None and result.state != "down":
         assert progress.seen_at is not None
         if progress.stable_since is None or (progress.state, progress.fingerprint) != (
@@ -108,7 +112,7 @@ def check_sensor(check_context: CheckContext, wait: WaitRow, condition: SensorCo
             progress.stable_since = progress.seen_at
         is_complete = condition.done or progress.seen_at - progress.stable_since >= condition.stable
         if result.state == "present" and is_complete:
-            return ConditionResult(WakeReason.MET, condition.display_location, result.output)
+            return ConditionResult(TaskWakeReason.MET, condition.display_location, result.output)
     hint = "; not yet stable for long enough" if progress.state == "present" else ""
     return pending._replace(message=f"{condition.display_location} ({pending.message}{hint})")
 
@@ -123,7 +127,9 @@ def _get_host_circuit(location: str) -> str | None:
 _CANCEL_POLL_INTERVAL, _CANCEL_TIMEOUT = timedelta(seconds=2), timedelta(hours=1)
 
 
-def check_deferred_result(check_context: CheckContext, wait: WaitRow, condition: CallbackCondition) -> ConditionResult:
+def check_deferred_result(
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: CallbackCondition
+) -> ConditionResult:
     """Check for the result of a deferred task, which is `{"output": …}` or `{"error": …}`."""
     rows, subjects = check_context.journal.rows, [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition.key)]
     if condition.job is not None:
@@ -137,8 +143,8 @@ def check_deferred_result(check_context: CheckContext, wait: WaitRow, condition:
     if entries and condition.progress.cancellation is None:
         result = json.loads(entries[0].body)
         if result.get("error") is not None:
-            return ConditionResult(WakeReason.FAILED, result["error"])
-        return ConditionResult(WakeReason.MET, "the deferred result", result.get("output"))
+            return ConditionResult(TaskWakeReason.FAILED, result["error"])
+        return ConditionResult(TaskWakeReason.MET, "the deferred result", result.get("output"))
     if condition.job is None:
         return ConditionResult(
             None, "the deferred result, sent with `warrener tasks complete TOKEN`", interests=subjects
@@ -148,13 +154,13 @@ def check_deferred_result(check_context: CheckContext, wait: WaitRow, condition:
 
 
 def _check_external_job(
-    check_context: CheckContext, wait: WaitRow, condition: CallbackCondition, job: ExternalJob
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: CallbackCondition, job: ExternalJob
 ) -> ConditionResult:
     now, task_queue = check_context.journal.now, task_queues.get_app_queue(job.system)
     subject = f"the job {job.id} of {job.system}"
     if condition.progress.cancellation is None and job.timeout and now >= wait.at + job.timeout:
         reason = f"exceeded its timeout of {format_duration(job.timeout.total_seconds())}"
-        condition.progress = CallbackProgress(cancellation=Cancellation(reason, now))
+        condition.progress = CallbackWaitState(cancellation=ExternalJobCancellation(reason, now))
     cancellation = condition.progress.cancellation
     cancel_reason = cancellation.reason if cancellation else None
     check = SensorCheck(
@@ -164,7 +170,7 @@ def _check_external_job(
     interval = _CANCEL_POLL_INTERVAL if cancellation else condition.every
     result, pending = poll_sensor(check_context, wait, request, interval, condition.progress)
     if result is not None and result.state == "succeeded":
-        return ConditionResult(WakeReason.MET, subject, result.output)
+        return ConditionResult(TaskWakeReason.MET, subject, result.output)
     if result is not None and result.state in ("failed", "absent"):
         detail = (
             f"{cancel_reason}, and was terminated"
@@ -174,7 +180,7 @@ def _check_external_job(
             else "is unknown to the external system"
         )
         return ConditionResult(
-            WakeReason.TIMEOUT if cancel_reason else WakeReason.FAILED,
+            TaskWakeReason.TIMEOUT if cancel_reason else TaskWakeReason.FAILED,
             f"{subject} {detail}{': ' * bool(result.message)}{result.message}",
         )
     until = wait.at + job.timeout if job.timeout else None
@@ -182,7 +188,7 @@ def _check_external_job(
         until = cancellation.at + _CANCEL_TIMEOUT
     if (result is not None and result.state == "rejected") or (until is not None and now >= until):
         return ConditionResult(
-            WakeReason.REJECTED,
+            TaskWakeReason.REJECTED,
             f"{subject} {cancel_reason or 'cannot be polled'}, and may still be running: {pending.message}",
         )
     recheck_at = min(filter(None, (pending.recheck_at, until)), default=None)

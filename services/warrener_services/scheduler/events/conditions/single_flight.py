@@ -17,16 +17,16 @@ from datetime import timedelta
 from functools import partial
 
 from warrener.core.ids import TaskRef, get_run_shard
-from warrener.core.task_states import TaskState, WaitType
-from warrener.db.rows.events import INHERITANCE_TOPIC, CacheEntryRow, WaitRow, WakeReason, WakeupRow
-from warrener.events.conditions import (
+from warrener.core.task_states import DeferredWaitType, TaskState
+from warrener.db.rows.events import INHERITANCE_TOPIC, ResultCacheEntryRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
+from warrener.events.journal import EventJournal
+from warrener.events.topics import CACHE_TOPIC, format_task_key, format_wait_name
+from warrener.events.wait_conditions import (
     CacheCondition,
     load_only_condition,
 )
-from warrener.events.journal import EventJournal
-from warrener.events.topics import CACHE_TOPIC, format_task_key, format_wait_name
 from warrener.scheduling.wait_state import CacheOutcome
-from warrener_services.scheduler.events.conditions.base import CheckContext, ConditionResult
+from warrener_services.scheduler.events.conditions.base import ConditionResult, WaitCheckContext
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
 """How long a task waits for another that should compute its cached result but is not running, before it takes over.
@@ -35,7 +35,7 @@ The time starts at the minimum, and doubles each time that this task has itself 
 """
 
 
-def check_cache(check_context: CheckContext, wait: WaitRow, condition: CacheCondition) -> ConditionResult:
+def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition) -> ConditionResult:
     """Return a task's cached result, or make the task wait for another that computes it, or let it compute it."""
     journal, key, counted = check_context.journal, condition.key, condition.progress.counted or condition.counted
     result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
@@ -51,8 +51,8 @@ def check_cache(check_context: CheckContext, wait: WaitRow, condition: CacheCond
             "ticket": result.ticket,
             "counted": condition.progress.counted,
         }
-        return ConditionResult(WakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit)
-    result = CacheEntryRow(
+        return ConditionResult(TaskWakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit)
+    result = ResultCacheEntryRow(
         key,
         wait.project,
         condition.workflow,
@@ -68,11 +68,11 @@ def check_cache(check_context: CheckContext, wait: WaitRow, condition: CacheCond
     journal.cache_stats[wait.project]["gone"] += is_missing
     message = f"cache miss{', because the cached files no longer exist' * is_missing}; the key is {key}"
     _count_lookup(check_context, wait, condition, "executed")
-    return ConditionResult(WakeReason.LEAD, message, {"has_followed": counted == "waited"})
+    return ConditionResult(TaskWakeReason.LEAD, message, {"has_followed": counted == "waited"})
 
 
 def _follow_leader(
-    check_context: CheckContext, wait: WaitRow, condition: CacheCondition, result: CacheEntryRow
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition, result: ResultCacheEntryRow
 ) -> ConditionResult:
     """Keep a task waiting for the task that computes its cached result, and ask to take over if that one stays idle."""
     ref, now = TaskRef(result.run, result.n), check_context.journal.now
@@ -98,7 +98,7 @@ def _follow_leader(
     return pending._replace(recheck_at=recheck_at)
 
 
-def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bool, str | None]:
+def _get_leader_status(journal: EventJournal, result: ResultCacheEntryRow) -> tuple[bool, str | None]:
     """Return whether the task chosen to compute a cache entry is idle, and a digest of the queue that it waits in.
 
     The digest is None if something other than a queue is holding that task up.
@@ -107,26 +107,30 @@ def _get_leader_status(journal: EventJournal, result: CacheEntryRow) -> tuple[bo
     leader = journal.tx.tasks.load([ref]).get(ref)
     if leader is None or leader.state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return False, None
-    if leader.state is TaskState.DEFERRED and leader.wait_type is not WaitType.CACHE:
+    if leader.state is TaskState.DEFERRED and leader.wait_type is not DeferredWaitType.CACHE:
         return False, None  # An external system is doing the leader's work.
     wait = (
-        None if leader.state is TaskState.WAITING else journal.rows.waits.get_one(format_wait_name(ref, WaitType.CACHE))
+        None
+        if leader.state is TaskState.WAITING
+        else journal.rows.waits.get_one(format_wait_name(ref, DeferredWaitType.CACHE))
     )
     return True, None if wait is None else load_only_condition(wait, CacheCondition).queue_digest
 
 
-def _is_paused(journal: EventJournal, wait: WaitRow) -> bool:
+def _is_paused(journal: EventJournal, wait: TaskWaitRow) -> bool:
     return any(run.paused_at is not None for run in journal.tx.runs.load([wait.run]).values())
 
 
-def _request_handover(journal: EventJournal, result: CacheEntryRow) -> None:
+def _request_handover(journal: EventJournal, result: ResultCacheEntryRow) -> None:
     shard = get_run_shard(result.run)
-    wakeup = WakeupRow(0, shard, result.run, result.n, result.ticket, WakeReason.HAND_OVER, "", "null")
+    wakeup = TaskWakeupRow(0, shard, result.run, result.n, result.ticket, TaskWakeReason.HAND_OVER, "", "null")
     journal.changes.events.wakeups.append(wakeup)
     journal.shards_to_wake.add(shard)
 
 
-def _count_lookup(check_context: CheckContext, wait: WaitRow, condition: CacheCondition, outcome: CacheOutcome) -> None:
+def _count_lookup(
+    check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition, outcome: CacheOutcome
+) -> None:
     """Count a lookup in the cache statistics under one outcome, replacing the outcome that it had before."""
     stats = check_context.journal.cache_stats[wait.project]
     previous = condition.progress.counted or condition.counted

@@ -24,13 +24,13 @@ from cachetools import FIFOCache
 from warrener.core.ids import TaskRef
 from warrener.db.rows.suspensions import (
     WORKER_SCOPES,
+    PauseOrDrainRow,
+    PausesAndDrains,
     SuspensionKey,
-    SuspensionRow,
-    Suspensions,
     list_worker_suspension_keys,
 )
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import SlotLimit
+from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.scheduling.fleet.quarantine import HostQuarantine, get_allowed_slots
 from warrener_services.scheduler.state.workers.models import NO_SLOT_LIMIT, WorkerRecord
 
@@ -41,7 +41,7 @@ _MAX_RESUMED = 1_000
 class HostRestrictions:
     """The worker drains, task pauses and host quarantines in effect, as last read from the database."""
 
-    suspensions: Suspensions = field(default_factory=Suspensions)
+    suspensions: PausesAndDrains = field(default_factory=PausesAndDrains)
     quarantines: dict[str, HostQuarantine] = field(default_factory=dict)
     polled_at: datetime | None = None
     is_stale: bool = True
@@ -53,13 +53,13 @@ class HostRestrictions:
     resumed: dict[SuspensionKey, datetime] = field(default_factory=dict)
     """The end times of recent pauses, from which start timeouts count again."""
 
-    def set_suspensions(self, suspensions: Suspensions, now: datetime) -> None:
+    def set_suspensions(self, suspensions: PausesAndDrains, now: datetime) -> None:
         """Replace the known drains and pauses, and record which pauses have ended."""
         self.suspensions = suspensions
         before, self.pauses = self.pauses, frozenset(key for key in suspensions.active if key[0] not in WORKER_SCOPES)
         self.resumed = dict(list(self.resumed.items())[-_MAX_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
 
-    def find_drain(self, worker: WorkerRecord) -> SuspensionRow | None:
+    def find_drain(self, worker: WorkerRecord) -> PauseOrDrainRow | None:
         """Return the active drain that applies to a worker through its name, host, site or target, or None."""
         if not self.suspensions.active:
             return None
@@ -74,17 +74,19 @@ class HostRestrictions:
 
     def get_slot_limit(
         self, worker: WorkerRecord, now: datetime, is_only_host: Callable[[WorkerRecord], bool]
-    ) -> SlotLimit:
+    ) -> WorkerSlotLimit:
         """Return a worker's slot limit. `is_only_host` returns whether no other host can run the worker's tasks."""
         drain = self.find_drain(worker)
         if drain is not None:
-            return SlotLimit(slots=0, reason=drain.format_worker_note())
+            return WorkerSlotLimit(slots=0, reason=drain.format_worker_note())
         quarantine = self.quarantines.get(worker.host)
         if quarantine is None:
             return NO_SLOT_LIMIT
         slots = get_allowed_slots(quarantine, worker.total_slots, now, is_only_host=is_only_host(worker))
         return (
-            NO_SLOT_LIMIT if slots is None else SlotLimit(slots=slots, reason=f"host quarantine: {quarantine.reason}")
+            NO_SLOT_LIMIT
+            if slots is None
+            else WorkerSlotLimit(slots=slots, reason=f"host quarantine: {quarantine.reason}")
         )
 
 

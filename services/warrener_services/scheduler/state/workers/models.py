@@ -16,15 +16,15 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import InstanceId, WorkerName
-from warrener.core.kinds import TaskKind
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.workers import WorkerRow
-from warrener.messages.dispatches import SlotLimit
+from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
 from warrener.scheduling.placement.costs import AttributeValue
 
-NO_SLOT_LIMIT = SlotLimit()
+NO_SLOT_LIMIT = WorkerSlotLimit()
 
 
 @dataclass(slots=True)
@@ -51,7 +51,7 @@ class WorkerRecord:
     """The slot limit that the worker is applying. `limit` is the one that it should apply."""
     row: WorkerRow
     """The heartbeat in the form in which the `workers` table stores it."""
-    limit: SlotLimit = NO_SLOT_LIMIT
+    limit: WorkerSlotLimit = NO_SLOT_LIMIT
     free: int = 0
     """The number of slots that the worker reported as free, across all task queues and schedulers."""
     isolates: bool = False
@@ -168,7 +168,7 @@ class DuplicateWorkerName:
 
 
 @dataclass(slots=True)
-class DuplicateNameDetector:
+class DuplicateWorkerDetector:
     """Tracks the worker names that more than one instance has used recently."""
 
     _known: dict[WorkerName, DuplicateWorkerName] = field(default_factory=dict)

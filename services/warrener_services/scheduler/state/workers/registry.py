@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 from operator import attrgetter
 
 from warrener.core.ids import RunId
-from warrener.core.kinds import SITE_BOUND_KINDS
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
+from warrener.core.task_kinds import SITE_BOUND_KINDS
 from warrener.core.task_queues import TaskQueue, get_worker_queue
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertFilter
@@ -21,7 +21,7 @@ from warrener.scheduling.alerts import AlertKind
 from warrener.workflow.worker_matching import get_worker_attributes
 from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
 from warrener_services.scheduler.state.workers.hosts import HostFailureHistory, HostRestrictions, HostSpeedTracker
-from warrener_services.scheduler.state.workers.models import DuplicateNameDetector, WorkerRecord
+from warrener_services.scheduler.state.workers.models import DuplicateWorkerDetector, WorkerRecord
 from warrener_services.scheduler.state.workers.pending_claims import PendingClaimBuffer
 from warrener_services.scheduler.state.workers.site_directories import SiteDirectoryTracker
 
@@ -67,11 +67,11 @@ class WorkerRegistry:
         self._open_hosts_at: datetime | None = None
         self.restrictions = HostRestrictions()
         self.site_directories = SiteDirectoryTracker()
-        self.duplicates = DuplicateNameDetector()
+        self.duplicates = DuplicateWorkerDetector()
         self.speeds = HostSpeedTracker()
         self.host_failures = HostFailureHistory()
         self.pending_claims = PendingClaimBuffer()
-        self.site_monitor = SiteMonitor()
+        self.site_monitor = LostSiteMonitor()
         self.alerted_lost: set[str] = set()
         """The workers that have an open `WORKER_LOST` alert."""
         self.dedications: set[str] = set()
@@ -380,7 +380,7 @@ class WorkerRegistry:
 
 
 @dataclass(slots=True)
-class SiteMonitor:
+class LostSiteMonitor:
     """Tracks how long each site has had no worker heartbeat, counted from when this scheduler began to monitor it."""
 
     runs_to_check: deque[RunId] = field(default_factory=deque)

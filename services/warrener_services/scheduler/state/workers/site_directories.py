@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 
 from cachetools import FIFOCache
 
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
 from warrener.scheduling.alerts import Alert, AlertKind
 
 _RETENTION = timedelta(minutes=10)

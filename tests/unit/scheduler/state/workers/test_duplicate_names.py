@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.kinds import TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 
 

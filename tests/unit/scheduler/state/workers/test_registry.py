@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from warrener.core.kinds import TaskKind
-from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.core.task_kinds import TaskKind
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat
 from warrener_services.scheduler.state.workers.registry import WORKER_EXPIRY, WorkerRegistry
 
@@ -22,7 +22,7 @@ def make_heartbeat(name: str = "w", kind: TaskKind = TaskKind.JOB, **more: Any) 
 
 
 def make_membership_update(status: Any, *, full: bool = False, name: str = "m") -> MembershipUpdate:
-    return MembershipUpdate(members=[MemberInfo(name=name, status=status)], is_snapshot=full)
+    return MembershipUpdate(members=[GossipMemberInfo(name=name, status=status)], is_snapshot=full)
 
 
 def names(fleet: WorkerRegistry, task_queue: str = "job", now: datetime = NOW) -> list[str]:

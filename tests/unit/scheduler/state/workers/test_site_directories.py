@@ -7,8 +7,8 @@ from datetime import timedelta
 from pathlib import Path
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.kinds import TaskKind
-from warrener.core.sites import SiteLocation
+from warrener.core.site_location import SiteLocation
+from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import SchedulerDemand
 from warrener.worker.host.site_inventory import get_site_dir_id
 

@@ -1,0 +1,341 @@
+"""REST models for datasets, events, consumers, the result cache, circuit breakers and subscriptions."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, Self
+
+from pydantic import AfterValidator, Field, model_validator
+
+from warrener.api.base import (
+    MAX_PAGE_SIZE,
+    AttributedRequest,
+    RequestModel,
+    ResponseList,
+    ResponseModel,
+)
+from warrener.core.field_types import (
+    MAX_RESPONSE_ITEMS,
+    Count,
+    Int64,
+    LongString,
+    MessageText,
+    SanitizeForStorage,
+    Seconds,
+    SequenceNumber,
+    ShortString,
+    UtcDatetime,
+)
+from warrener.core.json_utils import Json
+from warrener.core.redaction import SecretReference
+from warrener.core.run_states import RunState
+from warrener.core.task_states import TaskState
+from warrener.messages.base import KeyText, NameText, NoteText
+from warrener.scheduling.dataset_paths import (
+    CheckResult,
+    DatasetVersionState,
+    validate_partition_path,
+    validate_topic_name,
+)
+
+PathText = Annotated[str, Field(max_length=2_000), AfterValidator(validate_partition_path)]
+TopicText = Annotated[ShortString, AfterValidator(validate_topic_name)]
+ConsumerType = Literal["trigger", "source"]
+ConsumerAction = Literal["pause", "resume", "replay", "discard"]
+LineageDirection = Literal["upstream", "downstream"]
+_Checks = Annotated[dict[TopicText, CheckResult], Field(max_length=50)]
+
+
+class DatasetAnnouncementRequest(RequestModel):
+    """An announcement of a new version of a dataset partition."""
+
+    dataset: PathText = Field(description="The dataset and its partition, as in sst/2026-03-01.")
+    digest: Annotated[ShortString, SanitizeForStorage] = ""
+    uri: Annotated[str, Field(max_length=2_000), SanitizeForStorage] = ""
+    checks: _Checks = Field(default={})
+    key: KeyText | None = Field(
+        default=None, description="An idempotency key. The same partition and key always return the same version."
+    )
+
+
+class DatasetAnnouncementBatchRequest(AttributedRequest):
+    """A batch of announcements, which are committed in one transaction."""
+
+    announcements: list[DatasetAnnouncementRequest] = Field(min_length=1, max_length=MAX_PAGE_SIZE)
+
+
+class _DatasetVersionRequest(AttributedRequest):
+    dataset: PathText
+    version: Count | None = Field(default=None, description="The version number. The default is the newest version.")
+
+
+class DatasetRetractionRequest(_DatasetVersionRequest):
+    """A request to retract a dataset version, so that it is no longer used."""
+
+    reason: NoteText = ""
+
+
+class DatasetChecksRequest(_DatasetVersionRequest):
+    """A request to record the results of checks on a dataset version."""
+
+    checks: _Checks
+
+
+class DatasetVersionView(ResponseModel):
+    """A version of a dataset partition.
+
+    `offset` identifies the version among all datasets. `sources` lists the offsets of the versions from which it was
+    derived.
+    """
+
+    dataset: ShortString
+    version: Int64
+    offset: SequenceNumber
+    state: ShortString
+    checks: dict[ShortString, ShortString] = Field(max_length=MAX_RESPONSE_ITEMS)
+    digest: LongString
+    uri: LongString
+    by: ShortString
+    at: UtcDatetime
+    run: ShortString | None = None
+    task: LongString | None = None
+    attempt: Int64 | None = None
+    reason: LongString = ""
+    consumed_by: ResponseList[ShortString] = Field(
+        default=[], description="The first runs that this version triggered or that waited for it."
+    )
+    sources: ResponseList[SequenceNumber] = Field(default=[])
+
+
+class DatasetView(ResponseModel):
+    """A summary of a dataset."""
+
+    dataset: ShortString
+    versions: Int64
+    newest_at: UtcDatetime | None = None
+    fresh_s: Seconds | None = None
+    is_stale: bool = False
+
+
+class DatasetDetailView(DatasetView):
+    """A dataset with its newest versions and the deployed workflows that produce or use it.
+
+    `lineage` refers to the first version in `newest`.
+    """
+
+    newest: list[DatasetVersionView] = Field(max_length=MAX_PAGE_SIZE)
+    produced_by: ResponseList[ShortString]
+    starts: ResponseList[ShortString]
+    awaited_by: ResponseList[ShortString]
+    lineage: ResponseList[DatasetVersionView] = Field(default=[])
+    truncated: bool = Field(default=False, description="Whether the lineage was truncated.")
+
+
+class SignalRequest(RequestModel):
+    """A signal, which is an event for the tasks that await its name."""
+
+    name: TopicText
+    key: KeyText | None = None
+    event: Json = None
+
+
+class IngestEventRequest(RequestModel):
+    """An unparsed event that is sent to an event source. The source accepts each `id` only once."""
+
+    body: LongString
+    id: KeyText | None = None
+
+
+class IngestEventBatchRequest(RequestModel):
+    """A batch of events, which are committed in one transaction."""
+
+    events: list[IngestEventRequest] = Field(min_length=1, max_length=MAX_PAGE_SIZE)
+
+
+class StoredEventsResponse(ResponseModel):
+    """The positions (offsets) at which events were stored. `new` is the number of events that were not duplicates."""
+
+    offsets: list[SequenceNumber] = Field(max_length=MAX_PAGE_SIZE)
+    new: Count
+
+
+class TaskCallbackRequest(RequestModel):
+    """The result of a deferred task, which is either its output or an error message."""
+
+    output: Json = None
+    error: NoteText | None = None
+
+
+class TaskCallbackResponse(ResponseModel):
+    """The response to a callback that delivers the result of a deferred task.
+
+    `result` is `accepted` if the callback was accepted, `duplicate` if it was ignored as a duplicate, and `late` if it
+    arrived too late and was only recorded.
+    """
+
+    result: Literal["accepted", "duplicate", "late"]
+
+
+class ApplyEventSourcesRequest(AttributedRequest):
+    """A request to apply a file of event sources. Sources that the file does not mention are left unchanged."""
+
+    file: dict[str, Json]
+    dry_run: bool = False
+
+
+class ApplyEventSourcesResponse(ResponseModel):
+    """The changes and warnings that result from applying a file of event sources."""
+
+    changes: ResponseList[LongString]
+    warnings: ResponseList[MessageText]
+
+
+class EventConsumerView(ResponseModel):
+    """The status of an event consumer, which is a trigger or an event source.
+
+    `lag` and the `held` and `dead` counts are capped at 100,000.
+    """
+
+    name: ShortString
+    project: ShortString
+    rule: dict[str, Json]
+    offset: SequenceNumber
+    lag: Count
+    paused_at: UtcDatetime | None = None
+    blocked: MessageText = ""
+    counts: dict[ShortString, Int64] = Field(max_length=MAX_RESPONSE_ITEMS)
+
+
+class EventDeliveryView(ResponseModel):
+    """The result of delivering a dataset announcement or an event to a trigger or an event source."""
+
+    offset: SequenceNumber
+    at: UtcDatetime
+    outcome: ShortString
+    detail: MessageText
+    run: ShortString | None = None
+    event: LongString = Field(
+        description="The dataset version or the event body. In a list of several, bodies are truncated."
+    )
+
+
+class EventConsumerActionRequest(AttributedRequest):
+    """A request to pause or resume a trigger or an event source, or to replay or discard its dead letters.
+
+    `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
+    """
+
+    offsets: list[SequenceNumber] = Field(default=[], max_length=MAX_PAGE_SIZE)
+
+
+class AffectedCountResponse(ResponseModel):
+    """The number of objects that a request changed."""
+
+    count: Count
+
+
+class ResultCacheStatsView(ResponseModel):
+    """The statistics of a result cache.
+
+    `lookups` is the sum of `hits`, `waited` and `executed`. The other counters refer to the tasks that compute
+    results, and to their attempts.
+    """
+
+    lookups: Int64
+    hits: Int64
+    waited: Int64
+    executed: Int64
+    failed: Int64
+    lost: Int64
+    gone: Int64
+    keys: Int64
+
+
+class ResultCacheEntryView(ResponseModel):
+    """A cache key, and the task that computed or is computing its result."""
+
+    key: ShortString
+    workflow: ShortString
+    task: LongString
+    run: ShortString
+    at: UtcDatetime
+    is_done: bool
+
+
+class InvalidateCacheRequest(RequestModel):
+    """A request to delete the cached results that match all of the given fields."""
+
+    key: KeyText | None = Field(default=None, description="A cache key, or a prefix of one.")
+    workflow: NameText | None = None
+    older_than_s: Seconds | None = None
+    dataset: PathText | None = Field(
+        default=None, description="Selects the results of the runs that read this partition."
+    )
+    version: Count | None = None
+
+    @model_validator(mode="after")
+    def _require_filter(self) -> Self:
+        if all(value is None for value in (self.key, self.workflow, self.older_than_s, self.dataset)):
+            raise ValueError("specify a key, a workflow, an age or a dataset; an age of 0 selects all results")
+        return self
+
+
+class CircuitBreakerActionRequest(AttributedRequest):
+    """An operator's request to open or close a circuit breaker."""
+
+    reason: NoteText = ""
+
+
+class CircuitBreakerView(ResponseModel):
+    """A circuit breaker that has recorded failures. If it is open, `opened_at` is the time at which it opened."""
+
+    name: ShortString
+    reason: MessageText
+    faults: Int64
+    opened_at: UtcDatetime | None = None
+    next_try_at: UtcDatetime | None = None
+
+
+def _validate_state(name: str) -> str:
+    if name not in (known := sorted({*TaskState, *RunState, *DatasetVersionState})):
+        raise ValueError(f"expected one of {', '.join(known)}")
+    return name
+
+
+class SubscriptionRequest(RequestModel):
+    """A request to create a subscription, with its event filters and push destination. An empty filter matches all."""
+
+    topics: list[Literal["runs", "tasks", "data"]] = Field(default=[], max_length=3)
+    workflows: list[NameText] = Field(default=[], max_length=100)
+    owners: list[NameText] = Field(default=[], max_length=100)
+    states: list[Annotated[ShortString, AfterValidator(_validate_state)]] = Field(default=[], max_length=30)
+    datasets: list[TopicText] = Field(default=[], max_length=100)
+    webhook: Annotated[str, Field(max_length=2_000), SanitizeForStorage] | None = None
+    secret: SecretReference | None = None
+    amqp: bool = False
+
+    @model_validator(mode="after")
+    def _validate_push_target(self) -> Self:
+        if bool(self.webhook) != bool(self.secret):
+            raise ValueError("webhook requests are signed, so specify both webhook and secret (as secret://NAME)")
+        if self.webhook and self.amqp:
+            raise ValueError(
+                "a subscription pushes either to a webhook or over AMQP; create two subscriptions to use both"
+            )
+        return self
+
+
+class SubscriptionView(ResponseModel):
+    """An event subscription. Its events have been pushed up to `offset`, and `error` explains any delay."""
+
+    name: ShortString
+    rule: dict[str, Json]
+    offset: SequenceNumber
+    error: MessageText = ""
+
+
+class SubscriptionEventPage(ResponseModel):
+    """A page of events in order, each with its offset. Pass the page's `offset` as `after` to get the next page."""
+
+    subscription: ShortString
+    events: ResponseList[dict[str, Json]]
+    offset: SequenceNumber

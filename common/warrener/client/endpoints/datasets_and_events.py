@@ -1,0 +1,294 @@
+"""The client methods for datasets, events, the result cache, circuit breakers and subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from secrets import token_hex
+from typing import Any, Literal
+
+from warrener.api.datasets_and_events import (
+    AffectedCountResponse,
+    ApplyEventSourcesResponse,
+    CircuitBreakerView,
+    ConsumerType,
+    DatasetDetailView,
+    DatasetVersionView,
+    DatasetView,
+    EventConsumerView,
+    EventDeliveryView,
+    ResultCacheEntryView,
+    ResultCacheStatsView,
+    StoredEventsResponse,
+    SubscriptionEventPage,
+    SubscriptionView,
+    TaskCallbackResponse,
+)
+from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.requests import build_path
+from warrener.core.json_utils import Json
+
+
+class DatasetAndEventApi(ClientApiBase):
+    """The client methods for datasets and events."""
+
+    async def announce(self, /, dataset: str, *, project: str | None = None, **extra: Any) -> DatasetVersionView:
+        """Announce a new version of a dataset partition.
+
+        Args:
+            dataset: The dataset and its partition, such as `sst/2026-03-01`.
+            project: The dataset's project, if it is not the default project.
+            **extra: Further fields of `DatasetAnnouncementRequest`: `digest`, `uri`, `checks` and `key`.
+        """
+        (partition,) = await self.announce_many([{"dataset": dataset, **extra}], project=project)
+        return partition
+
+    async def announce_many(
+        self, announcements: Iterable[Mapping[str, Json]], *, project: str | None = None
+    ) -> list[DatasetVersionView]:
+        """Announce up to 1,000 versions in one transaction. Each has the fields of `DatasetAnnouncementRequest`."""
+        keyed = [{**item, "key": item.get("key") or token_hex(10)} for item in announcements]  # Keys make retries safe.
+        body = {"by": self._owner, "announcements": keyed}
+        return await self._post(list[DatasetVersionView], "/announcements", body, project=project)
+
+    async def retract(
+        self, dataset: str, *, version: int | None = None, reason: str = "", project: str | None = None
+    ) -> DatasetVersionView:
+        """Retract a version of a dataset partition, by default the newest, so that it is no longer used.
+
+        Raises:
+            NotFoundError: If there is no such version.
+        """
+        body = {"by": self._owner, "dataset": dataset, "version": version, "reason": reason}
+        return await self._post(DatasetVersionView, "/retractions", body, project=project)
+
+    async def check_dataset(
+        self, dataset: str, checks: Mapping[str, str], *, version: int | None = None, project: str | None = None
+    ) -> DatasetVersionView:
+        """Record the results of checks on a version of a dataset partition.
+
+        Args:
+            dataset: The dataset and its partition.
+            checks: The result of each check by name: `passed`, `warned` or `failed`. A failure blocks the version.
+            version: The version that was checked. The default is the newest.
+            project: The dataset's project, if it is not the default project.
+
+        Raises:
+            NotFoundError: If there is no such version.
+        """
+        body = {"by": self._owner, "dataset": dataset, "version": version, "checks": dict(checks)}
+        return await self._post(DatasetVersionView, "/checks", body, project=project)
+
+    async def list_datasets(self, *, project: str | None = None, after: str = "") -> list[DatasetView]:
+        """List up to 1,000 datasets, starting after the name `after`."""
+        return await self._get(list[DatasetView], "/datasets", project=project, after=after)
+
+    async def get_dataset(self, /, path: str, *, project: str | None = None, **extra: Any) -> DatasetDetailView:
+        """Return a dataset or one of its partitions, with its newest versions.
+
+        Args:
+            path: The name of the dataset, optionally followed by a partition.
+            project: The dataset's project, if it is not the default project.
+            **extra: The query parameters `version`, `lineage`, `before` and `limit`.
+
+        Raises:
+            NotFoundError: If there is no such dataset or partition.
+        """
+        return await self._get(DatasetDetailView, "/dataset", project=project, path=path, **extra)
+
+    async def get_provenance(
+        self, run: str, output_format: Literal["ro-crate", "prov-json"] = "ro-crate"
+    ) -> dict[str, Json]:
+        """Return the provenance of a run as an RO-Crate or PROV-JSON document.
+
+        Raises:
+            NotFoundError: If there is no such run.
+            ConflictError: If none of the run's tasks has started yet.
+        """
+        return await self._get(dict[str, Json], build_path("runs", run, "provenance"), format=output_format)
+
+    async def signal(
+        self, name: str, event: Json = None, *, key: str | None = None, project: str | None = None
+    ) -> StoredEventsResponse:
+        """Send a named event to the tasks that are waiting for that name.
+
+        A task that starts waiting later also receives it, if the signal is within the task's look-back period.
+        """
+        body = {"name": name, "key": key, "event": event}
+        return await self._post(StoredEventsResponse, "/signals", body, idempotent=False, project=project)
+
+    async def ingest(self, source: str, bodies: Iterable[str]) -> StoredEventsResponse:
+        """Store up to 1,000 events for an event source.
+
+        Args:
+            source: The name of the source.
+            bodies: The events, each as JSON text.
+
+        Raises:
+            NotFoundError: If there is no such source.
+            OverloadedError: If the source cannot accept more events at the moment.
+        """
+        events = [{"body": body, "id": token_hex(10)} for body in bodies]  # IDs make retries safe.
+        return await self._post(StoredEventsResponse, build_path("sources", source, "batches"), {"events": events})
+
+    async def complete(self, token: str, output: Json = None, *, error: str | None = None) -> TaskCallbackResponse:
+        """Complete the deferred task that has this callback token, with an output or with an error message.
+
+        Raises:
+            NotFoundError: If the token is unknown.
+        """
+        return await self._post(
+            TaskCallbackResponse, build_path("callbacks", token), {"output": output, "error": error}
+        )
+
+    async def apply_sources(self, file: Mapping[str, Json], *, dry_run: bool = False) -> ApplyEventSourcesResponse:
+        """Create or update the event sources that a file defines. With `dry_run`, only report the changes.
+
+        Raises:
+            InvalidWorkflowError: If the file is invalid.
+        """
+        body = {"by": self._owner, "file": dict(file), "dry_run": dry_run}
+        return await self._post(ApplyEventSourcesResponse, "/sources", body)
+
+    async def remove_source(self, source: str) -> AffectedCountResponse:
+        """Remove an event source.
+
+        Raises:
+            NotFoundError: If there is no such source.
+            ConflictError: If the source still has unprocessed events.
+        """
+        return await self._post(AffectedCountResponse, build_path("sources", source, "remove"), {})
+
+    async def list_consumers(
+        self, consumer_type: ConsumerType, *, project: str | None = None, after: str = ""
+    ) -> list[EventConsumerView]:
+        """List up to 200 triggers of a project, or up to 200 event sources, starting after the name `after`."""
+        return await self._get(
+            list[EventConsumerView], build_path("consumers", consumer_type), project=project, after=after
+        )
+
+    async def list_deliveries(
+        self, /, consumer_type: ConsumerType, name: str, *, project: str | None = None, **extra: Any
+    ) -> list[EventDeliveryView]:
+        """Return the latest deliveries to a trigger or an event source, with their outcomes.
+
+        `extra` may contain the query parameters `outcome`, `before` and `limit`.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        path = build_path("consumers", consumer_type, name, "deliveries")
+        return await self._get(list[EventDeliveryView], path, project=project, **extra)
+
+    async def pause_consumer(
+        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
+    ) -> AffectedCountResponse:
+        """Stop a trigger or an event source from processing events. It keeps its position, so none is skipped.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        path = build_path("consumers", consumer_type, name, "pause")
+        return await self._post(AffectedCountResponse, path, {"by": self._owner}, project=project)
+
+    async def resume_consumer(
+        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
+    ) -> AffectedCountResponse:
+        """Let a paused trigger or event source continue with the first event that it has not processed.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        path = build_path("consumers", consumer_type, name, "resume")
+        return await self._post(AffectedCountResponse, path, {"by": self._owner}, project=project)
+
+    async def replay_deliveries(
+        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Process the dead letters of a trigger or source again, with its current rule.
+
+        `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        path = build_path("consumers", consumer_type, name, "replay")
+        return await self._post(
+            AffectedCountResponse, path, {"by": self._owner, "offsets": [*offsets]}, project=project
+        )
+
+    async def discard_deliveries(
+        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Discard the dead letters of a trigger or source.
+
+        `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        path = build_path("consumers", consumer_type, name, "discard")
+        return await self._post(
+            AffectedCountResponse, path, {"by": self._owner, "offsets": [*offsets]}, project=project
+        )
+
+    async def get_cache_stats(self, *, project: str | None = None) -> ResultCacheStatsView:
+        """Return the statistics of a project's result cache."""
+        return await self._get(ResultCacheStatsView, "/cache", project=project)
+
+    async def list_cache_entries(self, *, project: str | None = None, after: str = "") -> list[ResultCacheEntryView]:
+        """List up to 200 entries of the result cache, starting after the key `after`."""
+        return await self._get(list[ResultCacheEntryView], "/cache/entries", project=project, after=after)
+
+    async def invalidate_cache(self, /, *, project: str | None = None, **filters: Any) -> AffectedCountResponse:
+        """Delete the cached results that match all `filters`, which are the fields of `InvalidateCacheRequest`."""
+        return await self._post(AffectedCountResponse, "/cache/invalidations", filters, project=project)
+
+    async def list_circuits(self) -> list[CircuitBreakerView]:
+        """List the circuit breakers that are open or have recorded failures."""
+        return await self._get(list[CircuitBreakerView], "/circuits")
+
+    async def open_circuit(self, name: str, *, reason: str = "") -> AffectedCountResponse:
+        """Open a circuit breaker, whose name is `target:NAME`, `external:NAME` or `host:NAME`."""
+        body = {"by": self._owner, "reason": reason}
+        return await self._post(AffectedCountResponse, build_path("circuits", name, "open"), body)
+
+    async def close_circuit(self, name: str) -> AffectedCountResponse:
+        """Close a circuit breaker."""
+        return await self._post(AffectedCountResponse, build_path("circuits", name, "close"), {"by": self._owner})
+
+    async def subscribe(self, /, name: str, *, project: str | None = None, **rule: Any) -> SubscriptionView:
+        """Create a subscription, which records matching events from now on and keeps each for one day.
+
+        `rule` holds the fields of `SubscriptionRequest`, which filter the events and say where to push them.
+        """
+        return await self._post(SubscriptionView, build_path("subscriptions", name), rule, project=project)
+
+    async def unsubscribe(self, name: str, *, project: str | None = None) -> AffectedCountResponse:
+        """Delete a subscription.
+
+        Raises:
+            NotFoundError: If there is no such subscription.
+        """
+        return await self._post(AffectedCountResponse, build_path("subscriptions", name, "remove"), {}, project=project)
+
+    async def list_subscriptions(self, *, project: str | None = None) -> list[SubscriptionView]:
+        """List a project's subscriptions."""
+        return await self._get(list[SubscriptionView], "/subscriptions", project=project)
+
+    async def poll_events(
+        self, subscription: str, *, after: int | None = None, wait_s: float = 0, project: str | None = None
+    ) -> SubscriptionEventPage:
+        """Return the next events of a subscription.
+
+        Args:
+            subscription: The name of the subscription.
+            after: The `offset` of the previous page.
+            wait_s: How many seconds to wait if there are no events yet, up to 20.
+            project: The subscription's project, if it is not the default project.
+
+        Raises:
+            NotFoundError: If there is no such subscription.
+            ConflictError: If some of the requested events have already been deleted.
+        """
+        path = build_path("subscriptions", subscription, "events")
+        return await self._get(SubscriptionEventPage, path, project=project, after=after, wait_s=wait_s)

@@ -1,0 +1,85 @@
+"""SQL queries for logs, stale reports and dead letters, and for the message inbox and outbox."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from datetime import datetime
+
+from sqlalchemy import func, select
+
+from warrener.broker.base import Message
+from warrener.core.ids import TaskRef
+from warrener.db.queries.base import BaseQueries, build_text_parameter, select_fields
+from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.tables import dead_letters, inbox, logs, outbox, stale_reports
+from warrener.messages.reports import MAX_LOG_CHUNK_CHARS
+
+
+class InboxOutboxQueries(BaseQueries):
+    """Queries for the inbox of handled message IDs and the outbox of unsent messages."""
+
+    def filter_handled(self, message_ids: Sequence[str]) -> set[str]:
+        """Return those of the message IDs that are in the inbox, which means that they were already handled."""
+        bound = build_text_parameter(self._dialect)
+        query = select(inbox.c.message_id).where(inbox.c.message_id.in_(select(bound.table.c.text)))
+        return set(self._connection.scalars(query, bound.bind_values(message_ids)))
+
+    def list_unsent(self, shards: Collection[int], limit: int) -> Sequence[Message]:
+        query = select(*(column for column in outbox.c if column is not outbox.c.shard))
+        rows = self._connection.execute(query.where(outbox.c.shard.in_(sorted(shards))).limit(limit))
+        return [Message(**row) for row in rows.mappings()]
+
+    def purge_inbox(self, before: datetime, limit: int) -> int:
+        """Delete up to `limit` inbox rows that are older than `before`, and return their number."""
+        old = select(inbox.c.message_id).where(inbox.c.at < before).limit(limit)
+        return self._delete(inbox, inbox.c.message_id.in_(old))
+
+
+class LogAndDeadLetterQueries(BaseQueries):
+    """Queries for logs, stale reports and dead letters."""
+
+    def list_log_chunks(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
+        """Return the chunks that extend beyond the offset `start`, in order. Chunks may overlap."""
+        query = (
+            select(logs)
+            .where(logs.c.run == ref.run, logs.c.n == ref.n, logs.c.attempt == attempt)
+            .where(logs.c.stream == stream, logs.c.start > start - MAX_LOG_CHUNK_CHARS)  # Uses the index.
+            .where(logs.c.start + func.length(logs.c.text) > start)
+            .order_by(logs.c.start)
+            .limit(limit)
+        )
+        return self._fetch_all(LogChunkRow, query)
+
+    def list_stale_reports(self, ref: TaskRef) -> Sequence[StaleReportRow]:
+        query = (
+            select_fields(stale_reports, StaleReportRow)
+            .where(stale_reports.c.run == ref.run, stale_reports.c.n == ref.n)
+            .order_by(stale_reports.c.id)
+        )
+        return self._fetch_all(StaleReportRow, query)
+
+    def list_dead_letters(self, limit: int) -> Sequence[DeadLetterRow]:
+        return self._fetch_all(DeadLetterRow, select(dead_letters).order_by(dead_letters.c.id.desc()).limit(limit))
+
+    def get_dead_letter(self, dead_letter_id: int) -> DeadLetterRow | None:
+        return self._fetch_first(DeadLetterRow, select(dead_letters).where(dead_letters.c.id == dead_letter_id))
+
+    def delete_dead_letter(self, dead_letter_id: int) -> None:
+        self._delete(dead_letters, dead_letters.c.id == dead_letter_id)
+
+    def trim_dead_letters(self, max_count: int, max_bytes: int) -> int:
+        """Delete the oldest dead letters until both limits are met, and return the number deleted.
+
+        The deletion is executed immediately, not as part of a `ChangeSet`.
+        """
+        newest = (
+            select(dead_letters.c.id, func.length(dead_letters.c.body))
+            .order_by(dead_letters.c.id.desc())
+            .limit(max_count + 1)
+        )
+        count, size = 0, 0
+        for number, length in self._connection.execute(newest):
+            count, size = count + 1, size + length
+            if count > max_count or size > max_bytes:
+                return self._delete(dead_letters, dead_letters.c.id <= number)
+        return 0

@@ -1,0 +1,78 @@
+"""SQL queries for map tasks and their items."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from sqlalchemy import and_, exists, func, select
+
+from warrener.core.ids import RunId, TaskRef
+from warrener.core.task_states import TaskState
+from warrener.db.queries.base import BaseQueries, build_task_refs_parameter
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.tables import IS_OPEN, items, maps, tasks
+
+IS_REPLACED = (
+    exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first > tasks.c.n).correlate(tasks)
+)
+"""The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
+
+
+class MapTaskQueries(BaseQueries):
+    """Queries for maps, which are tasks with `for_each`, and for their items."""
+
+    def list_open(self, shards: Collection[int]) -> Sequence[MapTaskRow]:
+        """Return the maps in these shards whose items are still in progress."""
+        query = select(maps).where(IS_OPEN, maps.c.shard.in_(sorted(shards)))
+        return self._fetch_all(MapTaskRow, query)
+
+    def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, MapTaskRow]:
+        if not refs:
+            return {}
+        bound = build_task_refs_parameter(self._dialect)
+        key = bound.table.c
+        query = select(maps).join(bound.table, and_(maps.c.run == key.run, maps.c.n == key.n))
+        return {row.ref: row for row in self._fetch_all(MapTaskRow, query, bound.bind(refs))}
+
+    def get_last_task_number(self, run: RunId) -> int:
+        """Return the highest task number in a run, including the numbers reserved for map items."""
+        last = self._connection.scalar(select(func.max(tasks.c.n)).where(tasks.c.run == run))
+        reserved = self._connection.scalar(select(func.max(maps.c.first + maps.c.size - 1)).where(maps.c.run == run))
+        return max(last or 0, reserved or 0)
+
+    def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemChunkRow | None:
+        """Return the stored chunk of a map's item list that contains the item with the given index."""
+        query = select(items).where(items.c.run == ref.run, items.c.n == ref.n, items.c.first <= index)
+        return self._fetch_first(MapItemChunkRow, query.order_by(items.c.first.desc()))
+
+    def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
+        """Return the index of the first item in each stored chunk of a map's item list."""
+        return self._connection.scalars(select(items.c.first).where(items.c.run == ref.run, items.c.n == ref.n)).all()
+
+    def list_item_results(self, map_row: MapTaskRow) -> Sequence[tuple[int, TaskState, str | None]]:
+        """Return the task number, state and output of each item that has a task, in item order."""
+        condition = tasks.c.n.between(map_row.first, map_row.first + map_row.created - 1)
+        query = select(tasks.c.n, tasks.c.state, tasks.c.output).where(tasks.c.run == map_row.run, condition)
+        return [
+            (n, TaskState(state), output) for n, state, output in self._connection.execute(query.order_by(tasks.c.n))
+        ]
+
+    def get_progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
+        """Return each map's number of items and its item counts by state, keyed by the map's task number.
+
+        `only` restricts the result to the map with that task number.
+        """
+        present = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
+        condition = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
+        group = (maps.c.n, maps.c.size, tasks.c.state)
+        query = (
+            select(*group, func.count()).outerjoin(tasks, and_(*condition)).where(maps.c.run == run, maps.c.size > 0)
+        )
+        if only is not None:
+            query = query.where(maps.c.n == only)
+        found: dict[int, tuple[int, dict[str, int]]] = {}
+        for n, size, state, number in self._connection.execute(query.group_by(*group)):
+            counts = found.setdefault(n, (size, {}))[1]
+            if state is not None:
+                counts[state] = number
+        return found

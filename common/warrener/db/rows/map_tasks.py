@@ -1,0 +1,52 @@
+"""Row types for maps, which are tasks that run once for each item of a list."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from warrener.core.ids import RunId, TaskRef
+
+
+@dataclass(slots=True)
+class MapTaskRow:
+    """The progress of a map whose items have been determined.
+
+    Each item is a task in the map's run, and `first` is the task number of the first item.
+
+    `size` is 0 if the map used to have items, but ran again and ended without any. It is also 0 while a reader task
+    reads the items from a file. In that case, `created` and `ended` count the reader task.
+    """
+
+    run: RunId
+    n: int
+    shard: int
+    first: int
+    size: int
+    created: int = 0
+    ended: int = 0
+    failed: int = 0
+    is_open: bool = True
+    """Whether the map's items are still in progress."""
+
+    @property
+    def ref(self) -> TaskRef:
+        return TaskRef(self.run, self.n)
+
+    @property
+    def reader(self) -> TaskRef:
+        """The task that reads the items from a file, for an open map that has no items yet."""
+        return TaskRef(self.run, self.first)
+
+    def is_waiting_for(self, n: int) -> bool:
+        """Return whether task number `n` is one of this map's items, or the task that reads its items from a file."""
+        return self.first <= n < self.first + (self.size or self.created)
+
+
+@dataclass(frozen=True, slots=True)
+class MapItemChunkRow:
+    """A chunk of a map's items as a JSON list. `first` is the index of the chunk's first item in the whole list."""
+
+    run: RunId
+    n: int
+    first: int
+    items: str

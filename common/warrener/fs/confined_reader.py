@@ -1,0 +1,120 @@
+"""Reads the files of a workflow from one directory, and rejects any path or symlink that leads outside it.
+
+Workflow files refer to each other and may be untrusted. Each file is therefore opened relative to the descriptor of its
+directory, and both the number of files and their total size are limited.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from dataclasses import dataclass
+from pathlib import Path
+
+from warrener.core.validation_messages import format_name
+from warrener.fs.safe_io import open_directory, read_regular_file
+
+MAX_FILE_BYTES = 64 * 1024 * 1024
+"""The maximum size of one file."""
+MAX_FILES = 250_000
+"""The maximum number of file reads, counting repeats. It allows one file per task, plus the files that link them."""
+MAX_TOTAL_BYTES = 4 * MAX_FILE_BYTES
+
+_MAX_DISPLAYED_PATH_LENGTH = 300
+_CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class SourceLocation:
+    """A position in a workflow file, for error messages: the file name as the user gave it, and a line number."""
+
+    file: str
+    number: int
+
+    def __str__(self) -> str:
+        file = "".join(char if char.isprintable() else "�" for char in self.file[-_MAX_DISPLAYED_PATH_LENGTH:])
+        return f"{file}:{self.number}"
+
+
+class UnreadableFileError(Exception):
+    """A file cannot be read. The message names the file and gives the reason."""
+
+
+class MissingFileError(UnreadableFileError):
+    """A file does not exist."""
+
+
+class ConfinedFileReader:
+    """Reads text files below one directory.
+
+    `display_path` is the directory as it is shown to the user in source locations.
+    """
+
+    def __init__(self, path: Path, display_path: str = "") -> None:
+        self.path = Path(os.path.realpath(path))
+        self._display_path = display_path
+        self._files_left = MAX_FILES
+        self._bytes_left = MAX_TOTAL_BYTES
+
+    def read(self, name: str) -> str:
+        """Return the text of a file, given its absolute path or its path relative to the directory.
+
+        Raises:
+            MissingFileError: If the file does not exist.
+            UnreadableFileError: If the file is outside the directory, exceeds a limit, cannot be read, or is not plain
+                UTF-8 text.
+        """
+        display_name = format_name(name)
+        self._files_left -= 1
+        if self._files_left < 0 or self._bytes_left <= 0:
+            limits = f"{MAX_FILES:,} files and {MAX_TOTAL_BYTES // 1024**2:,} MiB"
+            raise UnreadableFileError(f"'{display_name}' was not read: a workflow may reference at most {limits}")
+        parts = self._resolve_parts(name, display_name)
+        try:
+            data = self._read_bytes(parts)
+        except (FileNotFoundError, NotADirectoryError):
+            raise MissingFileError(f"there is no file '{display_name}'") from None
+        except OSError as error:
+            raise UnreadableFileError(f"'{display_name}' cannot be read: {error.strerror}") from error
+        self._bytes_left -= len(data)
+        return _decode_text(data, display_name)
+
+    def get_location(self, name: str, number: int = 1) -> SourceLocation:
+        """Return the location of a line in a file, for use in messages."""
+        return SourceLocation(os.path.normpath(Path(self._display_path) / name), number)
+
+    def _resolve_parts(self, name: str, display_name: str) -> tuple[str, ...]:
+        """Resolve all symlinks in a path, and return its components relative to the directory.
+
+        Raises:
+            UnreadableFileError: If the path is invalid or leads outside the directory.
+        """
+        if "\0" in name or not name.strip("/"):
+            raise UnreadableFileError(f"'{display_name}' is not a valid file name")
+        real = Path(os.path.realpath(self.path / name))
+        if not real.is_relative_to(self.path):
+            raise UnreadableFileError(
+                f"'{display_name}' is outside the directory {self.path}; only files inside it can be read"
+            )
+        return real.relative_to(self.path).parts
+
+    def _read_bytes(self, parts: tuple[str, ...]) -> bytes:
+        if not parts:
+            raise IsADirectoryError(21, "it is a directory")
+        with contextlib.ExitStack() as stack:
+            dir_fd = stack.enter_context(open_directory(self.path))
+            for part in parts[:-1]:
+                dir_fd = stack.enter_context(open_directory(part, parent_fd=dir_fd))
+            return read_regular_file(parts[-1], min(MAX_FILE_BYTES, self._bytes_left), dir_fd=dir_fd)
+
+
+def _decode_text(data: bytes, display_name: str) -> str:
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise UnreadableFileError(f"'{display_name}' is not valid UTF-8 text (byte {error.start})") from error
+    if found := _CONTROL_CHAR_PATTERN.search(text):
+        line = text.count("\n", 0, found.start()) + 1
+        raise UnreadableFileError(f"'{display_name}' is not plain text: line {line} has a control character")
+    return text.replace("\r\n", "\n")

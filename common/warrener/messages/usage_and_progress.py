@@ -1,0 +1,75 @@
+"""Models for the resource usage and progress of an attempt, used in reports, heartbeats, events and API responses."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field, ValidationError
+
+from warrener.core.field_types import MAX_INT32, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
+from warrener.messages.base import MessageModel
+from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
+
+ProgressFraction = Annotated[float, Field(ge=0, le=1, allow_inf_nan=False)]
+
+
+class RequestedResources(MessageModel):
+    """The resources that an attempt requested."""
+
+    cpus: Annotated[float, Field(ge=0, le=MAX_INT32, allow_inf_nan=False)] | None = None
+    memory_bytes: SequenceNumber | None = None
+    gpus: Annotated[int, Field(ge=0, le=MAX_INT32)] | None = None
+    disk_bytes: SequenceNumber | None = None
+    nodes: Annotated[int, Field(ge=0, le=MAX_INT32)] | None = None
+    tasks: Annotated[int, Field(ge=0, le=MAX_INT32)] | None = None
+
+
+class ResourceUsage(MessageModel):
+    """The resources that all processes of an attempt used, together with the resources that it requested."""
+
+    memory_bytes: SequenceNumber | None = None
+    """The peak memory usage."""
+    cpu_s: Seconds | None = None
+    read_bytes: SequenceNumber | None = None
+    """The number of bytes read from disk."""
+    written_bytes: SequenceNumber | None = None
+    requested: RequestedResources = RequestedResources()
+
+
+class ProgressReport(MessageModel):
+    """The progress of an attempt: the completed fraction from 0 to 1, if it is known, and a status message."""
+
+    fraction: ProgressFraction | None = None
+    message: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH), SanitizeForStorage] = ""
+    remaining_s: Seconds | None = None
+    """The estimated remaining time at the rate so far, counted from when the report was sent."""
+    is_waiting: bool = False
+    """Whether the status message describes something that the attempt is waiting for, such as its target or files."""
+    is_target_down: bool = False
+    """Whether the attempt is waiting for an unreachable target."""
+
+
+class ProgressSnapshot(MessageModel):
+    """The progress of an attempt at one point in time, and its estimated end time."""
+
+    fraction: ProgressFraction | None = None
+    message: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH)] = ""
+    at: UtcDatetime
+    ends_at: UtcDatetime | None = None
+    is_waiting: bool = False
+
+
+def parse_progress(text: str | None) -> ProgressSnapshot | None:
+    """Parse progress as stored in the database. Return `None` if the value is missing or corrupt."""
+    try:
+        return None if text is None else ProgressSnapshot.model_validate_json(text)
+    except ValidationError:
+        return None
+
+
+def parse_usage(text: str | None) -> ResourceUsage | None:
+    """Parse resource usage as stored in the database. Return `None` if the value is missing or corrupt."""
+    try:
+        return None if text is None else ResourceUsage.model_validate_json(text)
+    except ValidationError:
+        return None

@@ -1,0 +1,81 @@
+"""Data set paths and version states.
+
+A path is the name of a data set, followed by the segments that identify a partition, as in `sst/2026/03`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import Literal
+
+from warrener.core.validation_messages import describe_value
+
+MAX_PATH_LENGTH = 255
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
+_SEGMENT = re.compile(r"[\w=+@-][\w.:=+@,-]*")
+
+CheckResult = Literal["passed", "warned", "failed"]
+RequiredQuality = Literal["announced", "checked"]
+
+
+class DatasetVersionState(StrEnum):
+    """The state of one version of a partition. Only the newest version of a partition is used."""
+
+    ANNOUNCED = "announced"
+    CHECKED = "checked"
+    BLOCKED = "blocked"
+    RETRACTED = "retracted"
+
+
+def rank_version_state(state: str) -> int:
+    """Return the quality of a data set version as a number: 2 if checked, 1 if only announced, and 0 if unusable."""
+    return {"announced": 1, "checked": 2}.get(state, 0)
+
+
+def derive_version_state(checks: Mapping[str, str]) -> DatasetVersionState:
+    """Return the state of a version with these quality check results."""
+    if "failed" in checks.values():
+        return DatasetVersionState.BLOCKED
+    return DatasetVersionState.CHECKED if checks else DatasetVersionState.ANNOUNCED
+
+
+def validate_topic_name(name: str) -> str:
+    """Validate and return the name of a data set or an event.
+
+    Raises:
+        ValueError: If the name is invalid.
+    """
+    if not _NAME.fullmatch(name):
+        raise ValueError(
+            f"expected a name of up to 100 letters, digits, . _ and -, without templates, got {describe_value(name)}"
+        )
+    return name
+
+
+def validate_partition_path(path: str, *, allow_wildcards: bool = False) -> str:
+    """Validate and return a data set path. With `allow_wildcards`, a segment may be `*`.
+
+    Raises:
+        ValueError: If the path is invalid.
+    """
+    name, *segments = path.split("/")
+    validate_topic_name(name)
+    if len(path) > MAX_PATH_LENGTH or not all(
+        _SEGMENT.fullmatch(segment) or (allow_wildcards and segment == "*") for segment in segments
+    ):
+        rule = (
+            f"segments of letters, digits and . : = + @ , _ -{', or one *' * allow_wildcards}; "
+            f"up to {MAX_PATH_LENGTH} characters in total"
+        )
+        raise ValueError(f"expected a path such as sst/2026-03-01 ({rule}), got {describe_value(path)}")
+    return path
+
+
+def matches_partition(pattern: str, path: str) -> bool:
+    """Return whether a path matches a pattern or lies below a match. In the pattern, `*` matches any one segment."""
+    expected, segments = pattern.split("/"), path.split("/")
+    return len(expected) <= len(segments) and all(
+        expected_segment in ("*", segment) for expected_segment, segment in zip(expected, segments, strict=False)
+    )

@@ -1,0 +1,142 @@
+"""Runs short commands on the host of a target, and checks whether that host is fit to run jobs.
+
+This module is also sent to SSH hosts, so it may import only the standard library and other modules that are sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import getpass
+import os
+import platform
+import signal
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
+from warrener.core.sizes import format_size
+
+INHERITED_ENV_VARS: Final = ("PATH", "HOME", "LANG", "TMPDIR")
+"""The only variables that a job inherits from its host. Other variables may contain passwords."""
+_MAX_OUTPUT_BYTES: Final = 64 * 1024 * 1024
+_MIN_FREE_BYTES: Final = 10**9
+_MIN_FREE_FILES: Final = 10_000
+_MAX_CLOCK_SKEW_S: Final = 60.0
+NOT_STARTED_EXIT_CODE = 127
+"""The exit code reported for a command that could not be started."""
+
+
+class HostCommandResult(NamedTuple):
+    """The exit code and output of a command. `code` is `None` if the command timed out."""
+
+    code: int | None
+    stdout: str = ""
+    stderr: str = ""
+
+
+def get_base_env() -> dict[str, str]:
+    """Return the environment variables of this process that jobs inherit."""
+    found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
+    return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found
+
+
+async def run_command(
+    argv: Sequence[str], env: Mapping[str, str], timeout_s: float, stdin: str = ""
+) -> HostCommandResult:
+    """Run a command on this host. It is killed if the timeout expires or the caller is cancelled."""
+    pipe = asyncio.subprocess.PIPE
+    stdin_fd = _create_memory_file(stdin)
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *argv, stdin=stdin_fd, stdout=pipe, stderr=pipe, env=env, start_new_session=True
+        )
+    except OSError as error:
+        return HostCommandResult(NOT_STARTED_EXIT_CODE, stderr=f"{argv[0]} cannot be started: {error.strerror}")
+    finally:
+        os.close(stdin_fd)
+    try:
+        async with asyncio.timeout(timeout_s):
+            streams = await process.communicate()
+    except TimeoutError:
+        return HostCommandResult(None)
+    finally:
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                # Kill the whole group, because the command may be a site-specific wrapper script.
+                os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()
+    stdout, stderr = (data[:_MAX_OUTPUT_BYTES].decode(errors="replace") for data in streams)
+    return HostCommandResult(process.returncode, stdout, stderr)
+
+
+def _create_memory_file(text: str) -> int:
+    """Return a descriptor of an in-memory file that contains a text. Unlike a pipe, it can safely be left unread."""
+    file = os.memfd_create("stdin", os.MFD_CLOEXEC)
+    with os.fdopen(os.dup(file), "wb") as writer:
+        writer.write(os.fsencode(text))
+    os.lseek(file, 0, os.SEEK_SET)
+    return file
+
+
+class HostDiagnostics(NamedTuple):
+    """Facts about the account and the job directory on a host. `free_files` is `None` if inodes are not counted."""
+
+    user: str
+    uid: int
+    python: str
+    now_s: float
+    free_bytes: int
+    free_files: int | None
+    has_links: bool
+    is_private: bool
+
+
+def inspect_host(root: Path) -> HostDiagnostics:
+    """Inspect this host and its job directory, which need not exist yet. Raises `OSError` if it is not writable."""
+    directory = next(path for path in (root, *root.parents) if path.exists())
+    disk = os.statvfs(directory)
+    return HostDiagnostics(
+        user=getpass.getuser(),
+        uid=os.getuid(),
+        python=platform.python_version(),
+        now_s=time.time(),
+        free_bytes=disk.f_bavail * disk.f_frsize,
+        free_files=disk.f_favail if disk.f_files else None,
+        has_links=_supports_hard_links(directory),
+        is_private=any(not ancestor.stat().st_mode & 0o011 for ancestor in (directory, *directory.parents)),
+    )
+
+
+def _supports_hard_links(directory: Path) -> bool:
+    """Return whether a directory supports hard links. Raises `OSError` if it is not writable."""
+    with tempfile.TemporaryDirectory(dir=directory) as temp_dir:
+        Path(temp_dir, "one").write_bytes(b"\n")
+        try:
+            Path(temp_dir, "other").hardlink_to(Path(temp_dir, "one"))
+        except OSError:
+            return False
+    return True
+
+
+def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[DoctorFinding]:
+    """Check a job host's disk space, hard link support, directory permissions and clock, and yield the results."""
+    subject = "job directory"
+    files = "" if facts.free_files is None else f", with room for {facts.free_files:,} more files"
+    space = f"{root} has {format_size(facts.free_bytes)} free{files}; a quota may allow less"
+    is_low = facts.free_bytes < _MIN_FREE_BYTES or (facts.free_files is not None and facts.free_files < _MIN_FREE_FILES)
+    yield warning(subject, space, "free disk space: `warrener admin targets clean`") if is_low else ok(subject, space)
+    if not facts.has_links:
+        message = "its file system does not support hard links, which prevent a job from running twice"
+        yield fault(subject, message, "choose a directory on another file system")
+    if not facts.is_private:
+        yield warning(subject, "other users on that host can access it", f"chmod 700 {root}")
+    if abs(skew_s := facts.now_s - now_s) > _MAX_CLOCK_SKEW_S:
+        message = (
+            f"the target's clock is {abs(skew_s):,.0f} s {'ahead of' if skew_s > 0 else 'behind'} this "
+            "host's; Warrener does not depend on it"
+        )
+        yield warning("target clock", message, "allow for this when you compare logs")

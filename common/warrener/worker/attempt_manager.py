@@ -1,0 +1,493 @@
+"""The lifecycle of a worker's attempts: starting, running, stopping and reporting them.
+
+An attempt starts in one of two ways:
+
+* A *claimed* attempt takes its slots and sends a claim to the scheduler. It runs when the claim is granted, provided
+  that enough of the lease remains.
+* A *direct* call runs immediately. If it is still running after a second, the worker requests a lease, and the grant
+  turns it into a claimed attempt. Direct calls arrive by the thousands, so those that a `CallbackBasedExecutor` can
+  start do not get an asyncio task of their own.
+
+A finished attempt is reported through the spool if it was claimed, and in the next batch if it was direct. It is not
+reported at all if it now belongs to another worker.
+
+Recently started attempts are remembered, so that a redelivered dispatch runs only once. If a stopped attempt leaves a
+thread running, no other attempt of the same task starts on this worker until that thread exits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, Literal
+
+import structlog
+
+from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.task_kinds import TaskKind
+from warrener.messages.dispatches import ClaimRejection, Dispatch, StopAttemptCommand
+from warrener.runtime.crash_points import crash_point
+from warrener.worker import results
+from warrener.worker.attempt_runner import AttemptRunner, discard_log
+from warrener.worker.executor import AssignedAttempt, RecoverableExecutor, TaskExecutor
+from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.models import ActiveAttempt, PendingDispatch, ack_finished_deliveries, requeue_deliveries
+from warrener.worker.persistence.attempt_journal import RunningAttemptJournal
+from warrener.worker.protocol.claims import AttemptClaimSender, GrantedClaim
+from warrener.worker.protocol.leases import AttemptLeaseTracker
+from warrener.worker.protocol.log_sender import LogSender
+from warrener.worker.protocol.reports import DirectCallReportSender, SpooledReportSender, clean_up_attempt
+from warrener.worker.slots import SlotPool, is_direct
+
+MAX_RECENT_ATTEMPTS = 50_000
+RECENT_ATTEMPT_TTL_S = 600.0
+"""How long an attempt is remembered. Redelivery happens soon after a connection failure, or not at all."""
+
+
+class RecentAttemptSet:
+    """A bounded set of recently started attempts.
+
+    It has two generations. The older one is dropped when the newer one is full or ten minutes old.
+    """
+
+    def __init__(self) -> None:
+        self._new: set[AttemptRef] = set()
+        self._old: set[AttemptRef] = set()
+        self._since_s = 0.0
+
+    def add(self, ref: AttemptRef, now_s: float) -> None:
+        if len(self._new) >= MAX_RECENT_ATTEMPTS or now_s - self._since_s >= RECENT_ATTEMPT_TTL_S:
+            self._old, self._new, self._since_s = self._new, set(), now_s
+        self._new.add(ref)
+
+    def __contains__(self, ref: AttemptRef) -> bool:
+        return ref in self._new or ref in self._old
+
+
+class LingeringThreadTracker:
+    """Holds back a task's new attempts while the thread of its earlier, stopped attempt is still running."""
+
+    def __init__(self) -> None:
+        self._deferred: dict[TaskRef, list[PendingDispatch]] = {}
+
+    def add(self, task: TaskRef, thread: Future[Any], on_exit: Callable[[], None]) -> None:
+        """Track a thread, and call `on_exit` on the current event loop when it exits."""
+        loop = asyncio.get_running_loop()
+        self._deferred.setdefault(task, [])
+
+        def notify(_: Future[Any]) -> None:
+            with suppress(RuntimeError):  # The loop is closed, so the worker has already shut down.
+                loop.call_soon_threadsafe(on_exit)
+
+        thread.add_done_callback(notify)
+
+    def defer(self, item: PendingDispatch) -> bool:
+        """Hold back a dispatch if a stopped attempt of its task still has a thread, and return whether it does."""
+        deferred = self._deferred.get(item.ref.task) if self._deferred else None
+        if deferred is None:
+            return False
+        deferred.append(item)
+        return True
+
+    def remove(self, task: TaskRef) -> list[PendingDispatch]:
+        """Stop tracking a task, and return its deferred dispatches."""
+        return self._deferred.pop(task, [])
+
+
+LONG_CALL_S = 1.0
+"""A direct call that runs longer than this needs a lease."""
+
+_LONG_CALL_POLL_S = 0.25
+_RECOVERY_GRACE_S = 10.0
+
+log = structlog.get_logger("warrener.worker")
+
+
+class AttemptManager:
+    """Starts, supervises and finishes the attempts of one worker."""
+
+    def __init__(
+        self,
+        instance: WorkerInstanceContext,
+        executor: TaskExecutor,
+        slots: SlotPool,
+        *,
+        claims: AttemptClaimSender,
+        leases: AttemptLeaseTracker,
+        spooled_reports: SpooledReportSender,
+        log_sender: LogSender,
+        journal: RunningAttemptJournal,
+        on_claim_result: Callable[[bool], None],
+    ) -> None:
+        """Create the manager. `on_claim_result` is called after each claim with whether a scheduler answered."""
+        self._identity, self._clock, self._spawn = instance.identity, instance.clock, instance.spawn
+        self._executor, self._slots, self._journal, self._on_claim_result = executor, slots, journal, on_claim_result
+        self._claims, self._leases = claims, leases
+        self._spooled_reports, self._log_sender = spooled_reports, log_sender
+        self.direct_reports = DirectCallReportSender(instance, log_sender, self._forget)
+        self._runner = AttemptRunner(executor, instance.is_stopping)
+        self._lingering_threads = LingeringThreadTracker()
+        self._active: dict[AttemptRef, ActiveAttempt] = {}
+        """Started attempts that have not been reported. A claimed attempt stays until its report is spooled."""
+        self._pending_claims: dict[AttemptRef, Literal["cancelled", "revoked"] | None] = {}
+        """Attempts with an unanswered claim, each with the reason of any stop request that has already arrived."""
+        self._recently_started = RecentAttemptSet()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._claiming_tasks: set[asyncio.Task[None]] = set()
+        self._long_call_poll_scheduled = False
+        self._lightweight_calls: set[ActiveAttempt] = set()
+        """The direct calls that are running without an asyncio task of their own."""
+        self._no_lightweight_calls = asyncio.Event()
+
+    # ── Starting ──
+
+    def start_pending(self) -> None:
+        """Start as many pending dispatches as fit into the free slots."""
+        while item := self._slots.take_next(self._handle_duplicate):
+            if is_direct(item):
+                self._run_direct(self._register_direct(item))
+            else:
+                self._pending_claims[item.ref] = None
+                self._spawn_tracked(self._run_claimed(item))
+
+    async def recover(self) -> bool:
+        """Resume the attempts that an earlier worker process left running or unreported; return whether that worked."""
+        if not isinstance(self._executor, RecoverableExecutor):
+            return True
+        try:
+            found = await self._executor.recover()
+        except Exception as error:
+            log.exception("cannot recover earlier attempts, their leases will expire", error=str(error))
+            return False
+        for assignment in found:
+            if assignment.ref not in self._spooled_reports and assignment.ref not in self._active:
+                started_s = asyncio.get_running_loop().time()
+                attempt = ActiveAttempt(assignment, assignment.ref, started_s, claimed=True, recovered=True)
+                attempt.fence_from_s = self._clock.uptime_s() + _RECOVERY_GRACE_S
+                self._slots.acquire(assignment.dispatch)
+                self._register(attempt)
+                self._spawn_tracked(self._run_recovered(attempt))
+        return True
+
+    def _handle_duplicate(self, item: PendingDispatch) -> bool:
+        """Discard a duplicate dispatch or postpone a blocked one, and return whether either was done.
+
+        A dispatch is blocked while the thread of a stopped attempt of the same task is still running.
+        """
+        ref = item.ref
+        attempt = self._active.get(ref)
+        if attempt is not None and attempt.batches and not attempt.claimed:
+            # The duplicate is acknowledged together with the original, once the report is confirmed.
+            attempt.batches.append(item.batch)
+            return True
+        if (
+            attempt is None
+            and ref not in self._recently_started
+            and ref not in self._pending_claims
+            and ref not in self._spooled_reports
+        ):
+            return self._lingering_threads.defer(item)
+        self._spawn(ack_finished_deliveries([item.batch]))
+        return True
+
+    def _register(self, attempt: ActiveAttempt) -> None:
+        self._active[attempt.ref] = attempt
+        self._recently_started.add(attempt.ref, self._clock.uptime_s())
+        self._log_sender.attach(attempt)
+        if attempt.claimed:
+            self._leases.hold(attempt)
+
+    def _spawn_tracked(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = self._spawn(coroutine)
+        if task is not None:
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    # ── Claimed attempts ──
+
+    async def _run_claimed(self, item: PendingDispatch) -> None:
+        attempt: ActiveAttempt | None = None
+        try:
+            attempt = await self._claim(item)
+            if attempt is not None:
+                await ack_finished_deliveries([item.batch])
+                crash_point("worker.dispatch-acknowledged")
+                await self._execute(attempt)
+                self._finish_claimed(attempt)
+        finally:
+            self._release_slots(item.dispatch, attempt)
+            self.start_pending()
+
+    async def _run_recovered(self, attempt: ActiveAttempt) -> None:
+        try:
+            await self._execute(attempt)
+            self._finish_claimed(attempt)
+        finally:
+            self._release_slots(attempt.dispatch, attempt)
+            self.start_pending()
+
+    def _release_slots(self, dispatch: Dispatch, attempt: ActiveAttempt | None) -> None:
+        """Free an attempt's slots. If it left a thread that could not be stopped, free them when that thread exits."""
+        if attempt is None or attempt.assignment.lingering_thread is None:
+            self._slots.release(dispatch)
+        else:
+            self._lingering_threads.add(
+                attempt.ref.task, attempt.assignment.lingering_thread, partial(self._on_lingering_thread_exit, attempt)
+            )
+
+    def _on_lingering_thread_exit(self, attempt: ActiveAttempt) -> None:
+        self._slots.release(attempt.dispatch)
+        for item in self._lingering_threads.remove(attempt.ref.task):
+            if not item.batch.requeued:  # The token may be stale by now, so drop it and claim the attempt.
+                self._slots.enqueue(item.batch, [item.dispatch.model_copy(update={"token": None})])
+        self.start_pending()
+
+    async def _execute(self, attempt: ActiveAttempt) -> None:
+        self._journal.add(attempt)
+        try:
+            await self._runner.execute(attempt)
+        finally:
+            self._journal.remove(attempt)
+
+    async def _claim(self, item: PendingDispatch) -> ActiveAttempt | None:
+        """Request a scheduler's permission to run a dispatched attempt, and return the attempt if it may start."""
+        dispatch = item.dispatch
+        reply: GrantedClaim | ClaimRejection | None = None
+        try:
+            reply = await self._request_claim(dispatch)
+            self._on_claim_result(reply is not None)
+            if isinstance(reply, ClaimRejection) and reply.requeue:
+                reply = None
+        finally:
+            stop = self._pending_claims.pop(dispatch.ref, None)
+            if reply is None:
+                await requeue_deliveries([item.batch])
+        if isinstance(reply, GrantedClaim):
+            crash_point("worker.granted")
+            if reply.run_site is not None:
+                dispatch = dispatch.model_copy(update={"run_site": reply.run_site})
+            until_s = reply.claimed_s + dispatch.lease_s
+            if self._leases.has_time_left(until_s, dispatch.lease_s):
+                return self._register_granted(dispatch, reply.token, until_s, stop)
+            log.warning("claim granted too late to start the attempt", attempt=str(dispatch.ref))
+            self._spooled_reports.add(
+                results.build_late_grant_report(dispatch.ref, reply.token),
+                self._identity.instance_id,
+                results.BASE_REPORT_BYTES,
+                (),
+            )
+        if reply is not None:
+            await ack_finished_deliveries([item.batch])
+        return None
+
+    async def _request_claim(self, dispatch: Dispatch) -> GrantedClaim | ClaimRejection | None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._claiming_tasks.add(task)
+        try:
+            await self._leases.wait_for_instance_token()
+            return await self._claims.claim(dispatch)
+        finally:
+            self._claiming_tasks.discard(task)
+
+    def _register_granted(
+        self, dispatch: Dispatch, token: str, until_s: float, stop: Literal["cancelled", "revoked"] | None
+    ) -> ActiveAttempt:
+        assignment = AssignedAttempt(
+            dispatch, self._identity.site, token, self._identity.instance_id, until_s, discard_log, stop
+        )
+        attempt = ActiveAttempt(assignment, dispatch.ref, asyncio.get_running_loop().time(), claimed=True)
+        self._register(attempt)
+        return attempt
+
+    def _finish_claimed(self, attempt: ActiveAttempt) -> None:
+        """Queue a finished attempt's report for storage and delivery, or drop it if the attempt was revoked."""
+        self._leases.release(attempt)
+        self._forget(attempt)
+        if attempt.result is None:
+            self._log_sender.drop(attempt)
+            self._spawn(clean_up_attempt(self._executor, attempt.ref))
+            return
+        crash_point("worker.executed")
+        report = attempt.result.to_report(attempt.ref, attempt.assignment.token)
+        self._spooled_reports.add(
+            report, attempt.assignment.instance_id, attempt.result.size_bytes, self._log_sender.finish(attempt)
+        )
+
+    # ── Direct calls ──
+
+    def _run_direct(self, attempt: ActiveAttempt) -> None:
+        self._journal.add(attempt)
+        if not self._runner.start_lightweight(attempt, self._finish_lightweight):
+            self._spawn_tracked(self._run_direct_in_task(attempt))
+            return
+        self._lightweight_calls.add(attempt)
+        if len(self._lightweight_calls) == 1:
+            self._no_lightweight_calls.clear()
+            self._spawn_tracked(self._supervise_lightweight())
+
+    def _finish_lightweight(self, attempt: ActiveAttempt) -> None:
+        self._lightweight_calls.discard(attempt)
+        if not self._lightweight_calls:
+            self._no_lightweight_calls.set()
+        self._journal.remove(attempt)
+        self._release_slots(attempt.dispatch, attempt)
+        if attempt.finished:
+            self._finish_direct(attempt)
+            self.start_pending()
+
+    async def _supervise_lightweight(self) -> None:
+        """Wait for the function calls that have no asyncio task of their own. Cancel them if this is cancelled."""
+        try:
+            await self._no_lightweight_calls.wait()
+        except asyncio.CancelledError:
+            for attempt in list(self._lightweight_calls):
+                if attempt.task is not None:
+                    attempt.task.cancel()
+            await self._no_lightweight_calls.wait()
+            raise
+
+    async def _run_direct_in_task(self, attempt: ActiveAttempt) -> None:
+        """Run a function call that needs no claim in its own asyncio task, because it uses a thread or a subprocess."""
+        try:
+            await self._runner.execute(attempt)
+        finally:
+            self._journal.remove(attempt)
+            self._release_slots(attempt.dispatch, attempt)
+        self._finish_direct(attempt)
+        self.start_pending()
+
+    def _register_direct(self, item: PendingDispatch) -> ActiveAttempt:
+        dispatch = item.dispatch
+        assert dispatch.token is not None
+        assignment = AssignedAttempt(
+            dispatch, self._identity.site, dispatch.token, self._identity.instance_id, None, discard_log
+        )
+        started_s = asyncio.get_running_loop().time()
+        attempt = ActiveAttempt(assignment, item.ref, started_s, claimed=False, batches=[item.batch])
+        self._register(attempt)
+        self._schedule_long_call_poll()
+        return attempt
+
+    def _finish_direct(self, attempt: ActiveAttempt) -> None:
+        if attempt.claimed:
+            self._finish_claimed(attempt)
+        elif attempt.claim_pending:
+            return  # The reply to the claim determines what happens to the result.
+        elif attempt.result is None or attempt.assignment.stop_reason == "revoked":
+            self._drop_direct(attempt)
+        else:
+            crash_point("worker.direct-executed")
+            attempt.log_chunks = self._log_sender.finish(attempt)
+            self.direct_reports.add(attempt)
+
+    def _drop_direct(self, attempt: ActiveAttempt) -> None:
+        self._log_sender.drop(attempt)
+        self._forget(attempt)
+        batches, attempt.batches = attempt.batches, []
+        self._spawn(ack_finished_deliveries(batches))
+
+    def _forget(self, attempt: ActiveAttempt) -> None:
+        self._active.pop(attempt.ref, None)
+
+    def _schedule_long_call_poll(self) -> None:
+        if not self._long_call_poll_scheduled:
+            self._long_call_poll_scheduled = True
+            asyncio.get_running_loop().call_later(_LONG_CALL_POLL_S, self._poll_long_calls)
+
+    def _poll_long_calls(self) -> None:
+        self._long_call_poll_scheduled = False
+        now_s = asyncio.get_running_loop().time()
+        for attempt in list(self._active.values()):
+            if attempt.claimed or attempt.claim_pending or attempt.task is None:
+                continue
+            if now_s - attempt.started_s >= LONG_CALL_S:
+                attempt.claim_pending = True
+                self._spawn_tracked(self._lease_long_call(attempt))
+            else:
+                self._schedule_long_call_poll()
+
+    async def _lease_long_call(self, attempt: ActiveAttempt) -> None:
+        """Request a lease for a function call that started without one and is still running, until a scheduler answers.
+
+        The call is stopped if the lease is refused or arrives too late.
+        """
+        reply = None
+        while reply is None:
+            reply = await self._claims.claim(attempt.dispatch)
+        attempt.claim_pending = False
+        batches, attempt.batches = attempt.batches, []
+        until_s = reply.claimed_s + attempt.dispatch.lease_s if isinstance(reply, GrantedClaim) else 0.0
+        if isinstance(reply, GrantedClaim) and self._leases.has_time_left(until_s, attempt.dispatch.lease_s):
+            self._claim_running(attempt, reply.token, until_s)
+        else:
+            self._abandon_running(attempt)
+        await ack_finished_deliveries(batches)
+
+    def _claim_running(self, attempt: ActiveAttempt, token: str, until_s: float) -> None:
+        attempt.assignment.token = token
+        attempt.assignment.lease_until_s = until_s
+        attempt.claimed = True
+        if attempt.finished:
+            self._finish_claimed(attempt)
+        else:
+            self._journal.remove(attempt)
+            self._journal.add(attempt)  # Journal it again, because the grant has a new token.
+            self._leases.hold(attempt)
+
+    def _abandon_running(self, attempt: ActiveAttempt) -> None:
+        log.info(
+            "stopped a long-running call because its claim was denied or granted too late", attempt=str(attempt.ref)
+        )
+        if attempt.finished:
+            self._log_sender.drop(attempt)
+            self._forget(attempt)
+        else:
+            attempt.stop("revoked")
+
+    # ── Stopping ──
+
+    def handle_stop(self, stop: StopAttemptCommand) -> None:
+        """Stop an attempt at its scheduler's request."""
+        if stop.ref in self._pending_claims:
+            self._pending_claims[stop.ref] = stop.reason
+        attempt = self._active.get(stop.ref)
+        if attempt is None or attempt.finished or (stop.reason == "revoked" and not attempt.claimed):
+            return
+        log.info("stopping an attempt", attempt=str(stop.ref), reason=stop.reason)
+        if stop.reason == "revoked":
+            self._leases.release(attempt)
+        attempt.stop(stop.reason)
+
+    async def wait_until_idle(self) -> None:
+        """Wait until no attempt is running. The caller must already have stopped consuming dispatches."""
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+
+    async def close(self, grace_s: float) -> None:
+        """Shut down: requeue the dispatches that have not started, and cancel attempts that outlast the grace period.
+
+        Jobs are not waited for. They keep running under their runners.
+        """
+        await requeue_deliveries(self._slots.remove_waiting())
+        for task in list(self._claiming_tasks):
+            task.cancel()
+        if self._identity.kind is TaskKind.JOB:
+            self._interrupt()
+        try:
+            async with asyncio.timeout(grace_s):
+                await self.wait_until_idle()
+        except TimeoutError:
+            log.warning("grace period expired, cancelling running attempts", count=len(self._tasks))
+            self._slots.close()
+            for task in list(self._tasks):
+                task.cancel()
+            await self.wait_until_idle()
+
+    def _interrupt(self) -> None:
+        for attempt in list(self._active.values()):
+            if attempt.task is not None and not attempt.interrupted:
+                attempt.task.cancel()

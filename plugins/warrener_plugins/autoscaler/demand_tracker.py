@@ -1,0 +1,108 @@
+"""Derive each pool's metrics from the schedulers' demand reports and the gateway's list of workers."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from warrener.api.admin import WorkerView
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import get_kind_queues
+from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
+from warrener.messages.heartbeats import HEARTBEAT_TTL
+from warrener_plugins.autoscaler.drivers.base import WorkerPoolMembers
+from warrener_plugins.autoscaler.policy import WorkerPoolLoad
+
+HEARTBEAT_TTL_S = HEARTBEAT_TTL.total_seconds()
+
+MAX_SCHEDULERS = 100
+"""The maximum number of schedulers to track. Any client that may publish to the broker could invent new ones."""
+
+
+class DemandTracker:
+    """Tracks each scheduler's latest report of waiting and running tasks, and the latest list of workers."""
+
+    def __init__(self, started_s: float) -> None:
+        self._demands: dict[str, tuple[float, SchedulerDemand]] = {}
+        self._last_demand_s = started_s
+        self._workers: Sequence[WorkerView] = ()
+        self._workers_at_s = started_s
+
+    def record_demand(self, report: SchedulerDemand, now_s: float) -> None:
+        if report.scheduler in self._demands or len(self._demands) < MAX_SCHEDULERS:
+            self._demands[report.scheduler] = now_s, report
+
+    def record_workers(self, workers: Sequence[WorkerView], now_s: float) -> None:
+        """Replace the list of workers, keeping only those that are running."""
+        self._workers = [worker for worker in workers if worker.state not in ("silent", "gone")]
+        self._workers_at_s = now_s
+
+    def expire(self, now_s: float) -> None:
+        """Drop the demand reports and the list of workers if they have expired."""
+        self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
+        if now_s - self._workers_at_s >= HEARTBEAT_TTL_S:
+            self._workers = ()
+
+    def get_pool_metrics(
+        self, task_queues: Sequence[str], site: str, members: WorkerPoolMembers, now_s: float
+    ) -> WorkerPoolLoad:
+        """Return the metrics of a pool that serves these task queues at this site."""
+        self.expire(now_s)
+        if not self._demands:
+            return WorkerPoolLoad(silent_s=now_s - self._last_demand_s)
+        self._last_demand_s = max(at_s for at_s, _ in self._demands.values())
+        demands = [
+            report.task_queues[task_queue]
+            for _, report in self._demands.values()
+            for task_queue in task_queues
+            if task_queue in report.task_queues
+        ]
+        own_slots = own_held = others = others_held = gone_held = 0
+        for worker in self._filter_by_queues(task_queues):
+            member, held = members.find_member(worker), worker.attempts
+            if member in members.draining:
+                gone_held += held
+            elif member is not None or (members.owns_all_workers and worker.site == site):
+                own_slots, own_held = own_slots + worker.slots, own_held + held
+            elif worker.state == "up" and worker.site == site:
+                others, others_held = others + _count_usable_slots(worker), others_held + held
+        in_flight = max(0, sum(demand.in_flight for demand in demands) - gone_held)
+        return WorkerPoolLoad(
+            queued=sum(_count_queued_at_site(demand, site) for demand in demands),
+            in_flight=in_flight,
+            other_slots=others,
+            busy=min(own_slots, max(own_held, in_flight - others_held)),
+            mean_s=_compute_mean_duration_s(demands),
+            oldest_s=max((demand.oldest_s for demand in demands if demand.ready or demand.queued), default=0.0),
+        )
+
+    def get_member_load(self, members: WorkerPoolMembers) -> dict[str, int]:
+        """Return the number of task attempts that are assigned to each of a pool's processes or containers, by name."""
+        load: Counter[str] = Counter()
+        for worker in self._workers:
+            if (member := members.find_member(worker)) is not None:
+                load[member] += worker.attempts
+        return dict(load)
+
+    def _filter_by_queues(self, task_queues: Sequence[str]) -> Iterator[WorkerView]:
+        for worker in self._workers:
+            if not set(get_kind_queues(TaskKind(worker.kind), worker.apps)).isdisjoint(task_queues):
+                yield worker
+
+
+def _count_usable_slots(worker: WorkerView) -> int:
+    """Return the number of slots that a worker may use, which is zero for a drained worker."""
+    return worker.slots if worker.limit is None else min(worker.slots, worker.limit)
+
+
+def _count_queued_at_site(demand: QueueDemand, site: str) -> int:
+    """Return the number of worker slots needed by the queued tasks that are allowed to run at this site."""
+    return max(0, demand.queued - demand.count_pinned_to_other_sites(site))
+
+
+def _compute_mean_duration_s(demands: Sequence[QueueDemand]) -> float:
+    """Return the mean task duration, weighted by the work in each task queue, or 0 if any queue's mean is unknown."""
+    work = [(demand.in_flight + demand.queued, demand.mean_s) for demand in demands if demand.in_flight + demand.queued]
+    if not work or any(not mean_s for _, mean_s in work):
+        return 0.0
+    return sum(slots * mean_s for slots, mean_s in work) / sum(slots for slots, _ in work)

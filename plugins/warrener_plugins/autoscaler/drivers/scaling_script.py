@@ -1,0 +1,42 @@
+"""A driver that runs two user-supplied commands: one sets the number of workers, and the other prints it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import structlog
+
+from warrener_plugins.autoscaler.config import ScriptPoolDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers, run_command
+
+log = structlog.get_logger(__name__)
+
+
+class ScriptPoolDriver:
+    """Delegates scaling to a user-supplied command, which also decides which workers to stop."""
+
+    def __init__(self, pool: str, config: ScriptPoolDriverConfig) -> None:
+        self._pool, self._config = pool, config
+
+    @property
+    def lock_name(self) -> str:
+        return self._pool
+
+    async def list_members(self) -> WorkerPoolMembers:
+        count = await self._count_workers()
+        return WorkerPoolMembers(frozenset(f"{self._pool}-{number}" for number in range(count)), owns_all_workers=True)
+
+    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `WorkerPoolDriver`
+        await self._run(self._config.argv, count)
+        log.info("ran the scaling command", pool=self._pool, count=count)
+
+    async def _count_workers(self) -> int:
+        output = await self._run(self._config.count, 0)
+        fields = output.split()
+        if len(fields) != 1 or not fields[0].isdecimal():
+            raise PoolDriverError(f"`{self._config.count[0]}` printed {output[:80]!r} instead of the number of workers")
+        return int(fields[0])
+
+    async def _run(self, argv: Sequence[str], count: int) -> str:
+        args = [arg.replace("{count}", str(count)).replace("{pool}", self._pool) for arg in argv]
+        return await run_command(args, timeout_s=self._config.timeout.total_seconds())

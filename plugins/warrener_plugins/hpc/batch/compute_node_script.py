@@ -1,0 +1,111 @@
+"""The script that each job of a job array (a member) runs on its compute node.
+
+It claims an attempt, so that no other job runs it, and then executes the runner that supervises the command.
+
+    python -I -S compute_node_script.py <batch directory> <index> <job ID>
+
+A batch may have been submitted twice, or requeued by the batch system. The first job to hard-link its `owner` file into
+the attempt directory claims the attempt, and any other job exits.
+
+Secrets stay in the worker's memory until the member creates the file `secrets`. The worker writes them to that file,
+possibly more than once. The member removes the file after reading it, so no secret remains on disk.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+
+# Like the runner, this script must not import warrener.
+# ruff: noqa: PTH108, PTH109, PTH110, PTH116, PTH118, PTH119, PTH120, PTH123, S606
+
+SECRETS_TIMEOUT_S = 600.0
+POLL_S = 0.2
+SECRETS_TERMINATOR = b"\0\0"
+
+
+def claim_attempt(owner: str) -> bool:
+    """Try to become the only job that runs the attempt in the current directory, and return whether that succeeded.
+
+    The job that first creates the file `owner` wins. The argument `owner` becomes the content of that file.
+    """
+    temp_name = f"owner.{os.urandom(8).hex()}"
+    with open(temp_name, "x") as file:
+        file.write(owner)
+    try:
+        os.link(temp_name, "owner")
+    except FileExistsError:
+        # NFS retries a link whose reply was lost, and then reports that the file exists.
+        return os.stat(temp_name).st_nlink > 1
+    finally:
+        os.unlink(temp_name)
+    return True
+
+
+def wait_for_secrets() -> bytes | None:
+    """Wait for the worker to deliver the secrets, and return them, or `None` on timeout.
+
+    If the job is stopped in the meantime, it needs no secrets and the result is empty.
+    """
+    until = time.monotonic() + SECRETS_TIMEOUT_S
+    data = b""
+    while not data.endswith(SECRETS_TERMINATOR) and time.monotonic() < until and not os.path.exists("stop"):
+        time.sleep(POLL_S)
+        with open("secrets", "rb") as file:
+            data = file.read()
+    os.unlink("secrets")
+    if data.endswith(SECRETS_TERMINATOR):
+        return data[:-1]
+    return b"" if os.path.exists("stop") else None
+
+
+def write_start_event(batch: str) -> None:
+    """Notify the worker that this attempt has started. If that fails, the worker finds out from the batch system."""
+    site = os.path.dirname(os.path.dirname(batch))
+    try:
+        with open(os.path.join(site, "events", f"{os.path.basename(os.getcwd())}.started"), "x"):
+            pass
+    except OSError:
+        pass
+
+
+def set_stdin(data: bytes) -> None:
+    """Replace the standard input with an in-memory file that contains `data`."""
+    file = os.memfd_create("stdin")
+    with os.fdopen(os.dup(file), "wb") as writer:
+        writer.write(data)
+    os.lseek(file, 0, os.SEEK_SET)
+    os.dup2(file, 0)
+
+
+def main(batch: str, index: str, job: str) -> None:
+    """Run the attempt that has this index in the job array, unless another job has already started it."""
+    with open(os.path.join(batch, "batch.json"), "rb") as file:
+        description = json.load(file)
+    directory, has_secrets = description["members"][int(index)]
+    os.chdir(directory)
+    if not claim_attempt(f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()):
+        sys.exit(f"job {job}: {directory} is already claimed by another job")
+    if has_secrets:
+        with open("secrets", "x"):
+            pass
+    write_start_event(batch)
+    records = [
+        f"{name}={value}".encode(errors="surrogateescape") for name, value in os.environ.items() if name[:6] == "SLURM_"
+    ]
+    data = b"".join(record + b"\0" for record in records)
+    if has_secrets:
+        secrets = wait_for_secrets()
+        if secrets is None:
+            sys.exit(f"job {job}: no worker delivered the secrets within {SECRETS_TIMEOUT_S:.0f} s")
+        data += secrets
+    set_stdin(data)
+    # The runner writes its process record to stdout. Discard it, because the batch log is only for errors.
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    os.execv(sys.executable, [sys.executable, "-I", "-S", description["runner"], directory])
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,193 @@
+"""Stores the files of batches in a directory that the compute nodes can read.
+
+    <batch>/batch.json    the members in order, and everything needed to resubmit the batch
+    <batch>/submitted     the job ID from the batch system; missing while the submission is unconfirmed
+    <batch>/log           error output of members that could not run
+    job-ids               names and IDs of recent batches, because a restarted controller may requeue finished jobs
+    bin/                  the scripts for the nodes, named after the digest of their content and never modified
+
+A batch directory is created atomically, by a rename, before the batch is submitted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import secrets
+import shlex
+import shutil
+import sys
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file, read_regular_file, write_atomically
+from warrener.fs.tree_removal import empty_trash, move_to_trash
+from warrener.targets import runner
+from warrener.targets.attempt_dir import sync_attempt_dirs
+from warrener_plugins.hpc.batch import compute_node_script
+from warrener_plugins.hpc.batch.base import JobArray
+from warrener_plugins.hpc.batch.status_files import read_owning_job
+
+log = structlog.get_logger(__name__)
+
+MAX_BATCH_SIZE = 500
+MAX_REMEMBERED_IDS = 10_000
+_JOB_IDS = "job-ids"
+_NAME = re.compile(r"wr[0-9a-z]{12}")
+_ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
+_MAX_FILE_BYTES = 4 * 1024 * 1024
+_CORRUPTION_ERRORS = (OSError, ValueError, KeyError, TypeError, RecursionError)
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptToSubmit:
+    """An attempt that is waiting to be submitted, with the options that request its resources."""
+
+    directory: Path
+    resource_options: tuple[str, ...]
+    has_secrets: bool
+
+
+@dataclass(frozen=True, slots=True)
+class StoredJobArray:
+    """A job array as it is stored on disk.
+
+    `members` holds the names of the attempt directories. `id` is `None` while the submission is unconfirmed.
+    """
+
+    batch: JobArray
+    members: Sequence[str]
+    id: str | None
+
+
+class JobArrayFileStore:
+    """Stores the descriptions and IDs of job arrays in a directory. Every method blocks, so call it in a thread."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def create(self, attempts: Sequence[AttemptToSubmit]) -> StoredJobArray:
+        """Store and return a new job array for the attempts, after syncing their files. Raises `OSError` on failure."""
+        sync_attempt_dirs([attempt.directory for attempt in attempts])
+        # The name is short and starts with a letter, so that every batch system accepts it.
+        name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
+        description = {
+            "runner": str(self._install_script(Path(str(runner.__file__)))),
+            "member": str(self._install_script(Path(str(compute_node_script.__file__)))),
+            "resource_options": attempts[0].resource_options,
+            "members": [(str(attempt.directory), attempt.has_secrets) for attempt in attempts],
+        }
+        new = self._directory / f".new-{name}"
+        new.mkdir(mode=0o700, parents=True)
+        try:
+            with open_directory(new) as dir_fd:
+                write_atomically(dir_fd, "batch.json", json.dumps(description).encode(), sync=True)
+            new.rename(self._directory / name)
+        except OSError:
+            shutil.rmtree(new, ignore_errors=True)
+            raise
+        return self._read(name)
+
+    def iter_batches(self) -> Iterator[StoredJobArray]:
+        """Yield the stored batches, skipping damaged ones."""
+        if self._directory.is_dir():
+            for name in sorted(path.name for path in self._directory.iterdir()):
+                if _NAME.fullmatch(name):
+                    with contextlib.suppress(*_CORRUPTION_ERRORS):
+                        yield self._read(name)
+
+    def find_removed(self, names: Collection[str]) -> Collection[str]:
+        """Return the named batches whose directories no longer exist, or none if that cannot be determined."""
+        try:
+            return set(names).difference(os.listdir(self._directory))  # noqa: PTH208 - only the names are needed
+        except OSError:
+            return ()
+
+    def find_started_id(self, name: str) -> str | None:
+        """Return the batch system's ID of a job array, as recorded by any of its jobs that has started.
+
+        Return `None` if none has started. The array may have been submitted nevertheless.
+        """
+        with contextlib.suppress(*_CORRUPTION_ERRORS), open_directory(self._directory / name) as dir_fd:
+            for attempt, _ in _read_description(dir_fd)["members"][:MAX_BATCH_SIZE]:
+                owner = read_owning_job(Path(attempt))
+                if owner is not None and owner.member.batch == name and owner.batch_id:
+                    return owner.batch_id
+        return None
+
+    def record_submitted(self, name: str, number: str) -> None:
+        """Save the ID that the batch system gave a job array.
+
+        If that fails, the next worker process searches the batch system for the array by its name.
+        """
+        try:
+            with open_directory(self._directory / name) as dir_fd:
+                write_atomically(dir_fd, "submitted", number.encode(), sync=True)
+            with open_directory(self._directory) as top, os.fdopen(open_for_append(_JOB_IDS, dir_fd=top), "wb") as file:
+                file.write(f"{name} {number}\n".encode())
+        except OSError as error:
+            log.warning("cannot save the job ID of a batch", batch=name, error=str(error))
+
+    def list_recent_ids(self) -> Sequence[tuple[str, str]]:
+        """Return the names and ids of recently submitted batches, oldest first, and drop older ones from the file."""
+        lines: list[bytes] = []
+        with contextlib.suppress(OSError), open_directory(self._directory) as top:
+            with open_regular_file(_JOB_IDS, dir_fd=top) as file:
+                skipped = file.seek(max(0, file.seek(0, os.SEEK_END) - _MAX_FILE_BYTES))
+                lines = file.read(_MAX_FILE_BYTES).splitlines(keepends=True)[-MAX_REMEMBERED_IDS:]
+            if skipped:
+                write_atomically(top, _JOB_IDS, b"".join(lines))
+        pairs = (line.decode(errors="replace").strip().partition(" ") for line in lines if line.endswith(b"\n"))
+        return [(name, number) for name, _, number in pairs]
+
+    def remove(self, name: str) -> None:
+        """Delete the directory of a job array, and any leftovers of earlier deletions.
+
+        Leftovers occur because NFS keeps a file while a compute node has it open.
+        """
+        try:
+            move_to_trash(self._directory, name)
+            empty_trash(self._directory, lambda: None)
+        except OSError:  # On a full disk, even a rename can fail.
+            with contextlib.suppress(RecursionError):
+                shutil.rmtree(self._directory / name, ignore_errors=True)
+
+    def read_log_tail(self, name: str) -> str:
+        """Return the end of a batch's log."""
+        with contextlib.suppress(OSError), open_directory(self._directory / name) as dir_fd:
+            return read_regular_file("log", _MAX_FILE_BYTES, dir_fd=dir_fd)[-500:].decode(errors="replace").strip()
+        return ""
+
+    def _read(self, name: str) -> StoredJobArray:
+        directory = self._directory / name
+        with open_directory(directory) as dir_fd:
+            description = _read_description(dir_fd)
+            number = None
+            with contextlib.suppress(FileNotFoundError):
+                number = read_regular_file("submitted", 100, dir_fd=dir_fd).decode()
+        command = shlex.join([sys.executable, "-I", "-S", description["member"], str(directory)])
+        members = [Path(attempt).name for attempt, _ in description["members"]]
+        return StoredJobArray(
+            JobArray(name, directory, len(members), command, tuple(description["resource_options"])), members, number
+        )
+
+    def _install_script(self, source: Path) -> Path:
+        """Copy a script to the shared `bin` directory if it is not there yet, and return its path."""
+        text = source.read_bytes()
+        path = self._directory / "bin" / f"{source.stem}-{sha256(text).hexdigest()[:16]}.py"
+        if not path.exists():
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with open_directory(path.parent) as dir_fd:
+                write_atomically(dir_fd, path.name, text, sync=True)
+        return path
+
+
+def _read_description(directory: int) -> Any:
+    return json.loads(read_regular_file("batch.json", _MAX_FILE_BYTES, dir_fd=directory))

@@ -1,0 +1,120 @@
+"""The plug-in interface of the CLI: commands and groups, and their loading through entry points.
+
+An entry point in the group `warrener.commands` refers to a Typer application. Its name is the command line with dots
+for spaces, so `runs.provenance` adds `warrener runs provenance`. A module is imported only when its command runs or is
+listed in a help screen. To keep the help fast, command modules import heavy libraries inside their functions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from warrener.plugins import PluginError, PluginGroup
+
+COMMANDS = PluginGroup("warrener.commands", "command", typer.Typer)
+
+
+def command(epilog: str | None = None) -> Callable[[Callable[..., None]], typer.Typer]:
+    """Return a decorator that turns a function into a command for an entry point.
+
+    The function's parameters are the command's arguments and options, and its docstring is the help.
+
+    Args:
+        epilog: The text after the options in the help, usually examples. It may contain Rich markup.
+    """
+
+    def create_command(function: Callable[..., None]) -> typer.Typer:
+        app = typer.Typer(add_completion=False, rich_markup_mode="rich")
+        app.command(epilog=epilog)(function)
+        return app
+
+    return create_command
+
+
+def create_group(help_text: str, epilog: str | None = None, *, has_default: bool = True) -> typer.Typer:
+    """Create a group of commands for an entry point. Other entry points can add commands to it.
+
+    Args:
+        help_text: One line that describes the group.
+        epilog: The text after the commands in the help, usually examples. It may contain Rich markup.
+        has_default: Whether the group runs its first command if none is named. Otherwise it shows its help.
+    """
+    return typer.Typer(
+        cls=_DefaultCommandGroup if has_default else ExtensibleCommandGroup,
+        callback=lambda: None,  # Without a callback, Typer turns a group with one command into that command.
+        help=help_text,
+        epilog=epilog,
+        no_args_is_help=not has_default,
+        add_completion=False,
+        rich_markup_mode="rich",
+    )
+
+
+class ExtensibleCommandGroup(TyperGroup):
+    """A CLI command group to which plug-ins can add commands through entry points."""
+
+    def add_entry_points(self, prefix: str) -> None:
+        """Add the commands whose entry point names are `prefix` plus one word. Their modules are not imported yet."""
+        self.commands = _LazyCliCommands(self.commands, prefix)  # type: ignore[assignment]  # Typer only reads it.
+
+
+class _DefaultCommandGroup(ExtensibleCommandGroup):
+    """A group that runs its first command if none is named, so that `runs --json` means `runs list --json`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        has_command = bool(args) and (not args[0].startswith("-") or args[0] in ctx.help_option_names)
+        if not has_command and not ctx.resilient_parsing:  # Shell completion uses resilient parsing.
+            args = [next(iter(self.commands)), *args]
+        return super().parse_args(ctx, args)
+
+
+class _LazyCliCommands(Mapping[str, Any]):
+    """The subcommands of a CLI group, by name. Those from entry points are imported on first access."""
+
+    def __init__(self, own: Mapping[str, Any], prefix: str) -> None:
+        self._loaded, self._prefix = dict(own), prefix
+        names = (name.removeprefix(prefix) for name in COMMANDS.list_names() if name.startswith(prefix))
+        self._names = [*own, *(name for name in names if "." not in name and name not in own)]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def __getitem__(self, name: str) -> Any:
+        if name in self._names and name not in self._loaded:
+            self._loaded[name] = _load_command(self._prefix + name)
+            self._loaded[name].name = name
+        return self._loaded[name]
+
+
+def _load_command(path: str) -> Any:
+    """Load a command or group. If that fails, return a substitute that reports the error when it is run."""
+    try:
+        loaded = typer.main.get_command(COMMANDS.load_instance(path))
+    except PluginError as error:
+        return _create_broken_command(error)
+    except Exception as error:  # noqa: BLE001 - a plug-in's mistake must not break the help or other commands
+        message = f"The command {path!r} is invalid ({type(error).__name__}: {error}). Repair or uninstall its package."
+        return _create_broken_command(PluginError(message))
+    if isinstance(loaded, ExtensibleCommandGroup):
+        loaded.add_entry_points(f"{path}.")
+    return loaded
+
+
+def _create_broken_command(error: PluginError) -> TyperCommand:
+    def fail() -> None:
+        raise error
+
+    return TyperCommand(
+        None,
+        callback=fail,
+        help="Unavailable. Run it to see why.",
+        add_help_option=False,
+        context_settings={"allow_extra_args": True, "ignore_unknown_options": True},
+    )

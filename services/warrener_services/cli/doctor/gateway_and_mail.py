@@ -1,0 +1,157 @@
+"""Check the gateway and the email servers.
+
+The gateway must respond, run the same version as this CLI, and reach its database and broker. Each email server must
+have a valid certificate, accept the password, and be willing to accept alerts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from importlib.metadata import version
+from typing import TYPE_CHECKING
+
+from warrener.api.admin import GatewayHealthView
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
+from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.scheduling.alerts import redact_secrets
+from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE
+
+if TYPE_CHECKING:
+    from warrener_services.gossip.alerting.routing import AlertRouter
+    from warrener_services.gossip.alerting.smtp import NotificationSendResult
+
+
+_GATEWAY_SUBJECT = "gateway"
+
+
+async def check_gateway(settings: Settings) -> list[DoctorFinding]:
+    """Check the configured gateway."""
+    try:
+        async with AsyncClient(settings.gateway_url, token=settings.token) as client:
+            health = await client.get_health()
+            listed = await client.list_workers() if health.store else []
+            workers = sum(worker.state not in ("silent", "gone") for worker in listed)
+            is_same_version = health.store and health.version == version("warrener")
+            trusts = (
+                is_same_version and parse_scheduling_policy((await client.get_scheduling_policy()).file).trusts_owners
+            )
+    except WarrenerError as error:
+        if settings.gateway or settings.listen:
+            return [
+                fault(
+                    _GATEWAY_SUBJECT,
+                    str(error),
+                    "start it, or correct WARRENER_GATEWAY (or _LISTEN) and WARRENER_TOKEN",
+                )
+            ]
+        if settings.join or not settings.has_memory_broker:
+            return [skipped(_GATEWAY_SUBJECT, str(error))]
+        return [
+            fault(
+                _GATEWAY_SUBJECT,
+                f"Warrener is not running: no gateway responds at {redact_secrets(settings.gateway_url)}",
+                "start `warrener up`; set WARRENER_STATE if it uses another directory, or WARRENER_BROKER for a fleet",
+            )
+        ]
+    found = evaluate_gateway(
+        health, workers, where=redact_secrets(settings.gateway_url), own_version=version("warrener")
+    )
+    return [*found, *([skipped("scheduling", UNVERIFIED_OWNER_NOTE)] if trusts else [])]
+
+
+def evaluate_gateway(
+    health: GatewayHealthView, workers: int, *, where: str, own_version: str
+) -> Iterator[DoctorFinding]:
+    """Yield the findings for a gateway that responded."""
+    if not health.store:
+        yield fault(
+            _GATEWAY_SUBJECT,
+            f"the gateway at {where} cannot reach its database",
+            "check the gateway's log for database errors",
+        )
+    if not health.broker:
+        yield fault(
+            _GATEWAY_SUBJECT,
+            f"the gateway at {where} cannot use its broker: {health.broker_error or 'it is unavailable'}",
+            "accepted runs are safe, and will start when the broker recovers",
+        )
+    if health.version and health.version != own_version:
+        yield warning(
+            _GATEWAY_SUBJECT,
+            f"the gateway is version {health.version}, but this CLI is version {own_version}",
+            "upgrade the older one",
+        )
+    if health.store and health.broker:
+        worker_summary = f"{workers} worker{'' if workers == 1 else 's'} known"
+        yield (
+            ok(_GATEWAY_SUBJECT, f"responding at {where}; {worker_summary}")
+            if workers
+            else warning(
+                _GATEWAY_SUBJECT,
+                f"responding at {where}, but no worker has sent a heartbeat",
+                "start a worker: `warrener serve job_submission`",
+            )
+        )
+
+
+_MAIL_SUBJECT = "mail"
+
+
+async def check_mail(settings: Settings) -> list[DoctorFinding]:
+    """Check each configured email server as far as is possible without sending an email."""
+    from warrener_services.gossip.alerting.routing import load_alert_router
+    from warrener_services.gossip.alerting.smtp import SmtpSender
+
+    if not (settings.mail_servers or settings.mail_to or settings.alert_routes or settings.webhook):
+        return [
+            skipped(
+                _MAIL_SUBJECT,
+                "WARRENER_MAIL_TO is not set, so alerts are not emailed; "
+                "set it for `warrener up` or the gossip service",
+            )
+        ]
+    try:
+        routes = load_alert_router(settings)
+        results = await SmtpSender(settings).check_servers()
+    except InvalidSettingsError as error:
+        return [fault(_MAIL_SUBJECT, str(error), "correct it; the gossip service cannot start until then")]
+    return [
+        *evaluate_mail_servers(results),
+        *_evaluate_alert_routes(routes, has_mail_server=bool(settings.mail_servers)),
+    ]
+
+
+def evaluate_mail_servers(results: Sequence[NotificationSendResult]) -> Iterator[DoctorFinding]:
+    """Yield a finding for each email server. A failing server is only a warning if another server works."""
+    was_sent = any(result.status == "sent" for result in results)
+    for result in results:
+        if result.status == "sent":
+            yield ok(_MAIL_SUBJECT, result.detail)
+        elif was_sent:
+            yield warning(_MAIL_SUBJECT, result.detail, "another server is used until this one recovers")
+        else:
+            yield fault(_MAIL_SUBJECT, result.detail, "correct it; alerts wait in the database until then")
+
+
+def _evaluate_alert_routes(routes: AlertRouter, *, has_mail_server: bool) -> Iterator[DoctorFinding]:
+    mails = [destination for destination in routes.destinations if destination.startswith("mail:")]
+    if has_mail_server and not mails:
+        yield warning(
+            _MAIL_SUBJECT,
+            "alerts have no address: WARRENER_MAIL_TO is not set",
+            "set it, then `warrener admin alerts test`",
+        )
+    if mails and not has_mail_server:
+        yield fault(
+            _MAIL_SUBJECT,
+            "alerts have an address but no mail server: WARRENER_MAIL_SERVERS is not set",
+            "set it to smtp://host:587",
+        )
+    for name in routes.webhooks:
+        yield ok(
+            _MAIL_SUBJECT,
+            f"alerts go to the webhook {name}, which was not checked; test it with `warrener admin alerts test`",
+        )

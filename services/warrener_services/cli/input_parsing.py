@@ -1,0 +1,177 @@
+"""Parse command-line input: workflow files, times, and parameters such as `name=value`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from warrener.client.endpoints.code_packages import SubmissionCodeAndValues, prepare_attachments
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.field_types import to_utc
+from warrener.core.json_utils import Json
+from warrener.fs.safe_io import read_text_limited
+from warrener.scheduling.retries import parse_duration
+from warrener.workflow.loader import load_workflow, parse_yaml
+from warrener.workflow.spec.params import STRING_PARAM_TYPES
+from warrener_services.cli.options import open_client
+
+if TYPE_CHECKING:
+    from warrener.core.validation_messages import ValidationProblem
+    from warrener.workflow.planning.definition import WorkflowDefinition
+
+
+def read_definition(
+    file: str,
+    check: Callable[[WorkflowDefinition], Iterable[ValidationProblem]] = lambda _: (),
+    attachments: SubmissionCodeAndValues | None = None,
+) -> WorkflowDefinition:
+    """Load a workflow from a file, or from stdin if `file` is `-`. `check` can report additional problems."""
+    attachments = attachments or SubmissionCodeAndValues()
+    if file == "-":
+        return load_workflow(read_stdin(), "stdin", check, attachments.workflow_fields)
+    path = attachments.resolve_path(file)
+    if path.is_dir():
+        raise InvalidWorkflowError([f"{file}: is a directory; specify a workflow file"])
+    return load_workflow(path, str(Path(file)), check, attachments.workflow_fields)
+
+
+def read_and_upload(file: str, directory: Path | None, env: str | None) -> WorkflowDefinition:
+    """Load a workflow file with its `values` for `env`, and upload `directory` to the gateway as the jobs' code."""
+    with prepare_attachments(directory, env) as attachments:
+        definition = read_definition(file, attachments=attachments)
+    if attachments.package is not None:
+        with open_client() as client:
+            client.upload_package(attachments.package)
+    return definition
+
+
+def read_stdin() -> str:
+    """Read stdin like a file, removing any byte order mark. Raise `InvalidWorkflowError` if it is unreadable."""
+    if sys.stdin is None:
+        raise InvalidWorkflowError(["stdin: cannot be read: it is closed"])
+    try:
+        return read_text_limited(sys.stdin.buffer)
+    except OSError as error:
+        raise InvalidWorkflowError([f"stdin: cannot be read: {error.strerror}"]) from error
+    except UnicodeDecodeError as error:
+        raise InvalidWorkflowError([f"stdin: is not valid UTF-8 (byte {error.start})"]) from error
+
+
+def parse_datetime(text: str) -> datetime:
+    """Parse an ISO 8601 time with an offset and convert it to UTC. Raise `InvalidRequestError` if it is invalid."""
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise InvalidRequestError(f"{text!r} is not a valid timestamp; use a form such as 2026-12-23T06:00Z") from None
+    try:
+        if moment.tzinfo is not None:
+            return to_utc(moment)
+        reason = "its UTC offset is missing"
+    except ValueError as error:
+        reason = str(error)
+    raise InvalidRequestError(f"{text!r} is not a valid timestamp: {reason}; use a form such as 2026-12-23T06:00Z")
+
+
+def parse_start_options(at: str | None, delay: str | None, expires: str | None) -> dict[str, datetime | None]:
+    """Parse the options for a run's earliest start and its expiry.
+
+    `expires` is either a time, or a duration from the earliest start.
+
+    Raises:
+        InvalidRequestError: If an option is invalid, or both `at` and `delay` are given.
+    """
+    if at is not None and delay is not None:
+        raise InvalidRequestError("use either --at or --in, not both")
+    now = datetime.now(UTC)
+    not_before = parse_datetime(at) if at is not None else None if delay is None else _add_duration(now, delay, "--in")
+    if expires is None:
+        return {"not_before": not_before}
+    ends_at = parse_datetime(expires) if "-" in expires else _add_duration(not_before or now, expires, "--expires")
+    return {"not_before": not_before, "expires": ends_at}
+
+
+def _add_duration(moment: datetime, duration: str, option: str) -> datetime:
+    try:
+        return moment + parse_duration(duration)
+    except (ValueError, OverflowError) as error:
+        raise InvalidRequestError(f"{option}: {error}") from None
+
+
+def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path | None) -> dict[str, Json]:
+    """Read parameters from a file and from `name=value` pairs, which take precedence.
+
+    Raises:
+        InvalidRequestError: If the file or a pair is invalid.
+    """
+    params: dict[str, Json] = {} if file is None else read_mapping(str(file), f"--params {file}", is_params=True)
+    typed: set[str] = set()
+    for pair in pairs:
+        name, equals, text = pair.partition("=")
+        if not equals or not name:
+            raise InvalidRequestError(f"-p {pair!r}: write a parameter as name=value")
+        if name in typed:
+            raise InvalidRequestError(f"-p {pair!r}: {name} is set more than once")
+        typed.add(name)
+        params[name] = _parse_param_value(definition, name, text)
+    return params
+
+
+def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
+    """Parse `name=value` pairs with YAML values. Raise `InvalidRequestError`, naming the option, if one is invalid."""
+    found: dict[str, Json] = {}
+    for pair in pairs:
+        name, equals, text = pair.partition("=")
+        if not equals or not name or name in found:
+            raise InvalidRequestError(f"{option} {pair!r}: expected name=value, with each name used once")
+        found[name] = parse_yaml(text, f"{option} {name}")[0]
+    return found
+
+
+def read_mapping(
+    file: str, label: str | None = None, *, is_json: bool = False, is_params: bool = False
+) -> dict[str, Json]:
+    """Read a mapping from a YAML or JSON file.
+
+    Args:
+        file: The path of the file, or `-` for stdin.
+        label: The name of the file in error messages. The default is its path.
+        is_json: Try JSON first, as is appropriate for generated files. A YAML parser changes some characters that are
+            valid in JSON, and rejects others.
+        is_params: Whether the file holds parameter values; see `parse_yaml`.
+
+    Raises:
+        InvalidRequestError: If the file is unreadable or does not contain a mapping.
+    """
+    label = label or file
+    try:
+        text = read_stdin() if file == "-" else read_text_limited(Path(file))
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
+        raise InvalidRequestError(f"{label}: cannot be read: {reason}") from error
+    value = _parse_json_or_yaml(text, file) if is_json else parse_yaml(text, file, is_params=is_params)[0]
+    if not isinstance(value, Mapping):
+        raise InvalidRequestError(f"{label}: expected a mapping of names to values")
+    return dict(value)
+
+
+def _parse_json_or_yaml(text: str, file: str) -> Json:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return parse_yaml(text, file)[0]
+
+
+def _parse_param_value(definition: WorkflowDefinition, name: str, text: str) -> Json:
+    """Parse a value according to the parameter's type. Strings are kept as they are, and other types are YAML."""
+    param = definition.params.get(name)
+    if param is not None and param.type in STRING_PARAM_TYPES:
+        return text
+    try:
+        return parse_yaml(text, f"-p {name}", is_params=True)[0]
+    except InvalidWorkflowError as error:
+        reason = "; ".join(problem.partition(": ")[2] for problem in error.problems)
+        raise InvalidRequestError(f"-p {name}={text!r}: invalid YAML value: {reason}") from error

@@ -1,0 +1,55 @@
+"""Check the targets and limits that a workflow refers to against the gateway, if the gateway is reachable."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from warrener.client.sync_client import Client
+from warrener.core.errors import UnavailableError, WarrenerError
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import ValidationProblem
+from warrener.scheduling.limits import check_limit_uses, parse_limit_uses
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec.task import get_limit_family
+from warrener.workflow.targets_config import parse_targets_config, validate_jobs
+from warrener_services.cli.formatting.terminal import print_stderr
+
+_TARGET_FIELDS = ("target", "application", "options")
+
+
+def find_unknown_references(definition: WorkflowDefinition) -> Iterator[ValidationProblem]:
+    """Yield a problem for each target, application, option or limit that the installation does not provide."""
+    uses_targets = _uses_targets_config(definition)
+    if not uses_targets and not definition.limits:
+        return
+    try:
+        with Client(overload_timeout_s=0) as client:
+            targets_config = parse_targets_config(client.get_targets().file, is_applied=True) if uses_targets else None
+            limits = client.list_limits() if definition.limits else []
+    except WarrenerError as error:
+        reason = "the gateway is unavailable" if isinstance(error, UnavailableError) else str(error)
+        print_stderr(f"Targets, applications, options and limits were not checked: {reason}.")
+        return
+    if targets_config is not None:
+        yield from validate_jobs(definition, targets_config)
+    bounds = {limit.name: limit.maximum for limit in limits if limit.maximum is not None}
+    yield from _find_undefined_limits(definition, bounds)
+    for name, child in definition.children.items():
+        for problem in _find_undefined_limits(child, bounds):
+            yield replace(problem, path=("workflows", name, *problem.path))
+
+
+def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, int]) -> Iterator[ValidationProblem]:
+    """Yield a problem for each limit that a task uses but that has not been defined."""
+    for task in definition.task_templates:
+        families = [use._replace(name=get_limit_family(use.name)) for use in task.templated_limits]
+        for message in check_limit_uses([*parse_limit_uses(task.scheduling_key.limits), *families], bounds):
+            yield ValidationProblem(("tasks", task.name, "limits"), message)
+
+
+def _uses_targets_config(definition: WorkflowDefinition) -> bool:
+    """Return whether any job in the workflow or its child workflows refers to something in the targets file."""
+    workflows = (definition, *definition.children.values())
+    jobs = (task.spec for workflow in workflows for task in workflow.task_templates if task.kind is TaskKind.JOB)
+    return any(name in job for job in jobs for name in _TARGET_FIELDS)

@@ -1,0 +1,200 @@
+"""Routes that revise an existing run (its parameters, task fields or set of tasks) or export its rescue file."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from fastapi import APIRouter
+
+from warrener.api.runs import AddTasksRequest, ChangeRunRequest, RerunRequest, RunCommandRequest, RunCommandResponse
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TaskFlag
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.rows.run_commands import CommandAction
+from warrener.db.rows.runs import RunRow
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
+from warrener.workflow.planning.run_admission import get_run_context
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
+from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
+from warrener_services.gateway.run_commands import submit_run_command
+from warrener_services.gateway.submission_admission import check_code_package, enforce_policies, validate_submission
+
+_MAX_DEFINITION_CHARS = 1_000_000
+"""The maximum length of a definition that can be revised. The scheduler does nothing else while it parses it."""
+
+router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
+
+
+@router.post("/change", status_code=202, summary="Change a run's parameters, priority or unstarted tasks")
+async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep) -> RunCommandResponse:
+    """Change a run's parameters, priority or workflow definition, or the fields of one of its tasks.
+
+    Tasks that have already started are not affected.
+    """
+    if request.task is None and request.fields:
+        raise ConflictError("fields: requires `task`, the name of the task to change")
+    if request.task is not None and (request.workflow or not request.fields):
+        raise ConflictError("task: requires `fields`, and cannot be combined with `workflow`")
+    if not (request.params or request.priority is not None or request.task or request.workflow):
+        raise ConflictError("nothing to change; specify params, priority, a task's fields, or the workflow")
+    return await _revise_run(gateway, run, "change", request, request)
+
+
+async def rerun_with_definition(gateway: GatewayContext, run: str, request: RerunRequest) -> RunCommandResponse:
+    """Rerun the requested tasks with an edited workflow, as well as every task that the edit has changed."""
+    change = ChangeRunRequest(workflow=request.workflow)
+    return await _revise_run(gateway, run, "rerun", request, change, tasks=request.tasks)
+
+
+@router.post("/add", status_code=202, summary="Add tasks to a run")
+async def add(run: RunIdParam, request: AddTasksRequest, gateway: GatewayDep) -> RunCommandResponse:
+    """Add tasks to an unfinished run. The new tasks may depend on the run's existing tasks."""
+    return await _revise_run(gateway, run, "add", request, ChangeRunRequest(), added=request.workflow)
+
+
+@router.get("/rescue", summary="Export a run's rescue file")
+async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
+    """Return a rescue file, which lists the run's completed tasks and their outputs.
+
+    To reuse those results, pass the file as `rescue` when you submit the workflow again, with or without changes.
+    """
+    row, text = await gateway.read(lambda tx: _load_revisable_run(tx, run, "rerun"))
+    # Planning can take seconds, so it runs neither on the event loop nor in a transaction.
+    plan = await asyncio.to_thread(
+        lambda: WorkflowDefinition.load_stored(text).plan(json.loads(row.params), run=get_run_context(row))
+    )
+
+    def read(tx: Transaction) -> dict[str, Json]:
+        current, _ = _load_revisable_run(tx, run, "rerun")
+        if (current.digest, current.params) != (row.digest, row.params):
+            raise ConflictError(f"run {row.id} was changed while its rescue file was being written; try again")
+        check_output_size(tx, current)
+        maps = tx.maps.get_progress(row.id)
+        tasks = {task.name: task for task in tx.tasks.list_by_run(row.id, collapse_maps=True)}
+        states = {name: task.state for name, task in tasks.items() if TaskFlag.OUTDATED not in task.flags}
+        started = {name for name, task in tasks.items() if task.has_executed or task.n in maps}
+        completed = [tasks[name] for name in list_completed_tasks(plan, states, started)]
+        outputs = {
+            task.name: list_item_outputs(tx, task) if task.n in maps else get_task_output(task) for task in completed
+        }
+        done: dict[str, Json] = {
+            name: {"digest": digest, "output": outputs[name]}
+            for name, digest in compute_task_digests(plan).items()
+            if name in outputs
+        }
+        return {"workflow": row.workflow, "run": row.id, "tasks": done}
+
+    return await gateway.read(read)
+
+
+async def _revise_run(
+    gateway: GatewayContext,
+    prefix: str,
+    action: CommandAction,
+    request: RunCommandRequest,
+    change: ChangeRunRequest,
+    *,
+    added: Mapping[str, Json] | None = None,
+    tasks: list[str] | None = None,
+) -> RunCommandResponse:
+    found, text = await gateway.read(lambda tx: _load_revisable_run(tx, prefix, action))
+    if len(text) > _MAX_DEFINITION_CHARS:
+        message = f"is too large to change: it has {len(text):,} characters (limit: {_MAX_DEFINITION_CHARS:,})"
+        hint = f"`warrener rerun {found.id} --rescue-to DONE`, then `warrener submit FILE --rescue DONE`"
+        raise ConflictError(f"the definition of run {found.id} {message}. Continue in a new run instead: {hint}")
+    params = {**json.loads(found.params), **change.params}
+    definition = await asyncio.to_thread(_build_revised_definition, text, change, added)
+    unchanged = {
+        "owner": found.owner,
+        "task_class": None if found.parent else found.task_class,
+    }
+    unchanged["logical_time"] = None if found.logical_time is None else found.logical_time.isoformat()
+    body = dump_json(
+        {"workflow": definition, "params": params, "key": "revision", "priority": change.priority, **unchanged}
+    ).encode()
+    revised = await validate_submission(gateway, found.project, body)
+    await enforce_policies(gateway, revised)
+    if found.parent is None and revised.rows[0].concurrency not in (None, found.concurrency):
+        raise ConflictError(
+            f"this change would alter the `concurrency` key of run {found.id}, which is not allowed. Submit a "
+            f"new run instead; `warrener rerun {found.id} --rescue-to FILE` exports this run's completed "
+            "tasks for reuse"
+        )
+    row = revised.definition
+    detail: dict[str, Any] = {"digest": row.digest, "was": {"digest": found.digest}}
+    if tasks:
+        detail["tasks"] = tasks
+    if change.params:
+        detail |= {"params": params, "was": {**detail["was"], "params": json.loads(found.params)}}
+    if change.priority is not None:
+        detail |= {"priority": change.priority, "was": {**detail["was"], "priority": found.priority}}
+    if change.task is not None:
+        detail |= {"must": [change.task], "fields": change.fields}
+        before = json.loads(text)["tasks"][change.task]
+        detail["was"]["fields"] = {name: before.get(name) for name in change.fields}
+
+    def prepare(tx: Transaction) -> RunRow:
+        now = _apply_pending_revisions(tx, find_run(tx, found.id))
+        if (now.digest, now.params) != (found.digest, found.params):
+            raise ConflictError(f"someone else changed run {found.id} at the same time; try again")
+        if problems := check_code_package(tx, row):
+            raise InvalidWorkflowError(problems)
+        tx.write(ChangeSet(runs=RunChanges(definitions=[row])))
+        return find_run(tx, found.id)
+
+    return await submit_run_command(gateway, action, request, detail, prepare)
+
+
+def _load_revisable_run(tx: Transaction, prefix: str, action: CommandAction) -> tuple[RunRow, str]:
+    run = find_run(tx, prefix)
+    if action != "rerun" and run.state in FINAL_RUN_STATES:
+        hint = (
+            "use `warrener rerun --with FILE` to continue it with an edited workflow, "
+            "or `warrener submit --rescue` to change its parameters"
+        )
+        raise ConflictError(f"run {run.id} has already finished ({run.state}); {hint}")
+    is_waiting = run.state == RunState.ACCEPTED and (run.previous_state or (action != "rerun" and not run.tasks))
+    if run.state in (RunState.ACCEPTED, RunState.CANCELLING) and not is_waiting:
+        raise ConflictError(f"run {run.id} is {run.state}; wait until it is running or has finished")
+    run = _apply_pending_revisions(tx, run)
+    text = tx.runs.get_definition(run.digest)
+    if text is None:
+        raise NotFoundError(f"the definition of run {run.id} is missing from the database")
+    return run, text
+
+
+def _apply_pending_revisions(tx: Transaction, run: RunRow) -> RunRow:
+    """Return a run's row with the changes applied that users have requested but no scheduler has processed yet.
+
+    The changes affect its definition, parameters and priority. The next change can then build on them.
+    """
+    for command in tx.commands.list_by_run(run.id):
+        detail = json.loads(command.detail or "{}")
+        if "digest" in detail:
+            params = dump_json(detail["params"]) if "params" in detail else run.params
+            run = replace(run, digest=detail["digest"], params=params, priority=detail.get("priority", run.priority))
+    return run
+
+
+def _build_revised_definition(text: str, change: ChangeRunRequest, added: Mapping[str, Json] | None) -> dict[str, Json]:
+    """Return the run's definition with the change applied. Raise `InvalidWorkflowError` if the change is invalid."""
+    definition: dict[str, Json] = json.loads(text)
+    if change.workflow:
+        if change.workflow.get("workflow") != definition["workflow"]:
+            message = f"workflow: the name must match the run's workflow, {definition['workflow']}"
+            raise InvalidWorkflowError([message])
+        inherited = {name: definition[name] for name in ("code", "values_for") if name in definition}
+        return restore_generated_tasks(inherited | change.workflow, definition)
+    if added is not None:
+        return add_tasks(definition, added)
+    return definition if change.task is None else update_task_fields(definition, change.task, change.fields)

@@ -1,0 +1,244 @@
+"""Validate submissions, enforce policies and quotas, and commit their runs. The same key always gives the same run."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import sys
+from collections import Counter
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from functools import partial
+
+from warrener.api.runs import SubmitResponse
+from warrener.core.cpu_limit import CpuClock, CpuLimit
+from warrener.core.errors import ConflictError, InvalidWorkflowError, OverloadedError
+from warrener.db.base import Transaction
+from warrener.db.rows.runs import WorkflowDefinitionRow
+from warrener.events.workflow_links import validate_run_windows
+from warrener.scheduling.limits import check_limit_uses
+from warrener.workflow.planning.run_admission import get_concurrency_rejection
+from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
+from warrener.workflow.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.workers import build_placement_nodes
+from warrener_services.gateway.submissions.validation import (
+    SerializedError,
+    TargetsAndPolicy,
+    ValidatedSubmission,
+    parse_submission,
+)
+
+_MAX_INLINE_BYTES = 4 * 1024
+"""The maximum size of a submission that is validated on the event loop. For these, using a thread would be slower."""
+_MAX_THREAD_BYTES = 1024 * 1024
+"""The maximum size of a submission that is validated in a thread.
+
+A larger submission, or one with slow templates, would stall the event loop for seconds, and is validated in a
+subprocess.
+"""
+_INLINE_CPU_LIMIT_S = 0.05
+"""The CPU time after which the validation of a small submission is moved off the event loop."""
+_QUOTA_RETRY_AFTER_S = 5.0
+_SUBPROCESS_CODE = "from warrener_services.gateway.submissions.validation import main; main()"
+
+
+async def accept_submission(gateway: GatewayContext, project: str, body: bytes) -> SubmitResponse:
+    """Validate a JSON submission and commit all of its runs or none. Return after the commit.
+
+    `project` is the project of the runs that do not name one.
+
+    Raises:
+        MalformedRequestError: If the body does not match the API schema.
+        InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
+        ConflictError: If a concurrency limit rejects a run.
+        OverloadedError: If the owner's quota or the backlog is full.
+    """
+    return await admit_submission(gateway, await validate_submission(gateway, project, body))
+
+
+async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmission) -> SubmitResponse:
+    """Enforce policies and quotas for a validated submission, and commit its runs.
+
+    Raises:
+        InvalidWorkflowError: If the submission violates a policy.
+        ConflictError: If a concurrency limit rejects a run.
+        OverloadedError: If the owner's quota or the backlog is full.
+    """
+    violations = await _find_policy_violations(gateway, submission)
+    warnings = await find_unplaceable_tasks(gateway, submission)
+    violations += warnings if submission.strict else ()
+    if submission.definition.package is not None:
+        violations += await gateway.read(lambda tx: check_code_package(tx, submission.definition))
+    if submission.rows[0].notifies_owner:
+        warnings += await gateway.read(lambda tx: check_notify_address(tx, submission.rows[0].owner))
+    maximum = (await gateway.get_admin_files()).scheduling.get_quota(submission.rows[0].owner).max_queued
+    if violations or maximum is not None or submission.rows[0].when_full == "reject":
+        await gateway.read(lambda tx: _check_run_quotas(tx, gateway, submission, violations, maximum))
+    await gateway.backlog.add(
+        len(submission.rows),
+        gateway.clock.now(),
+        lambda maximum: gateway.read(lambda tx: tx.runs.count_accepted(maximum)),
+    )
+    submitted = await gateway.submission_writer.add(submission)
+    new = {row.shard for row, run in zip(submission.rows, submitted.runs, strict=True) if run.new}
+    if new:
+        gateway.wake(new)
+    if warnings:
+        update = {"note": "\n".join(warnings)}
+        return SubmitResponse(
+            runs=[run.model_copy(update=update) if run.new else run for run in submitted.runs[:1]] + submitted.runs[1:]
+        )
+    return submitted
+
+
+async def enforce_policies(gateway: GatewayContext, submission: ValidatedSubmission) -> None:
+    """Raise `InvalidWorkflowError` if a submission violates a policy."""
+    if violations := await _find_policy_violations(gateway, submission):
+        raise InvalidWorkflowError(violations)
+
+
+async def _find_policy_violations(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
+    """Return the reasons why the installation's rules reject the new runs of a submission.
+
+    The checks cover the targets, task classes and named limits that its tasks use, and the time windows in which they
+    wait for other workflows.
+    """
+    violations, run = [*submission.violations], submission.rows[0]
+    if submission.limits:
+        violations += await gateway.read(lambda tx: check_limit_uses(submission.limits, tx.limits.get_maximums()))
+    if submission.windows:
+        violations += await gateway.read(lambda tx: [*validate_run_windows(tx, run, submission.windows)])
+    return violations
+
+
+def check_code_package(tx: Transaction, definition: WorkflowDefinitionRow) -> list[str]:
+    """Return a list with an error message if the workflow's code package has not been uploaded, or else `[]`."""
+    if definition.package is None or tx.packages.get_complete(definition.package) is not None:
+        return []
+    return [
+        (
+            f"code: code package {definition.package[:12]} has not been uploaded to the gateway; "
+            "upload it with --dir or Client.prepare"
+        )
+    ]
+
+
+def check_notify_address(tx: Transaction, owner: str) -> list[str]:
+    """Return a warning if the owner of a workflow with `notify` has no confirmed email address."""
+    if any(row.address for row in tx.email_addresses.get_by_owners([owner]).values()):
+        return []
+    return [
+        (
+            f"notify: {owner} has no confirmed email address yet; "
+            f"ask an administrator to run `warrener admin emails set ADDRESS --owner {owner}`"
+        )
+    ]
+
+
+async def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
+    """Return a message for each task of a submission that no known worker of its task queue could run."""
+    if not submission.constrained_tasks:
+        return []
+    workers = await gateway.read(lambda tx: tx.workers.list_recent(gateway.clock.now()))
+    run, messages, budget = submission.rows[0], list[str](), WorkerMatchingBudget()
+    by_queue = {
+        task_queue: build_placement_nodes(workers, task_queue)
+        for task_queue in {task.scheduling_key.task_queue for task in submission.constrained_tasks}
+    }
+    for task in submission.constrained_tasks:
+        candidate, nodes = build_planned_candidate(task, run), by_queue[task.scheduling_key.task_queue]
+        if (matches := budget.has_match(candidate, nodes)) is None:
+            return [*messages, f"tasks.{task.name}: the task has too many requirements to check against all workers"]
+        if not matches and (nodes or submission.strict):
+            messages.append(
+                f"tasks.{task.name}: no known worker can run this task; {explain_no_match(candidate, nodes)}"
+            )
+    return messages
+
+
+def _check_run_quotas(
+    tx: Transaction,
+    gateway: GatewayContext,
+    submission: ValidatedSubmission,
+    violations: Sequence[str],
+    maximum: int | None,
+) -> None:
+    """Reject a submission whose new runs violate a policy or quota. Resubmitting existing runs is always allowed."""
+    known = tx.runs.get_by_keys([row.run_key for row in submission.rows])
+    new = {row.run_key: row for row in submission.rows if row.run_key not in known}.values()
+    if new and violations:
+        raise InvalidWorkflowError(violations)
+    added_per_key: Counter[str | None] = Counter()
+    for row in new:
+        if message := get_concurrency_rejection(tx, row, added_per_key[row.concurrency]):
+            raise ConflictError(message)
+        added_per_key[row.concurrency] += 1
+    if message := gateway.quotas.try_admit(tx, submission.rows[0].owner, len(new), maximum, gateway.clock.now()):
+        if maximum is not None and len(new) > maximum:
+            raise InvalidWorkflowError(
+                [f"the submission has {len(new):,} runs, which exceeds the owner's quota of {maximum:,}"]
+            )
+        raise OverloadedError(message, retry_after_s=_QUOTA_RETRY_AFTER_S)
+
+
+async def validate_submission(gateway: GatewayContext, project: str, body: bytes) -> ValidatedSubmission:
+    """Validate a submission on the event loop, in a thread or in a subprocess, so as not to block other requests.
+
+    Raises:
+        MalformedRequestError: If the body does not match the API schema.
+        InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
+    """
+    now, shards, files = gateway.clock.now(), gateway.get_shard_count(), await gateway.get_admin_files()
+    run_check, submission = partial(parse_submission, body, now, shards, project, files), None
+    # With YAML anchors, a short text can expand into a very large document.
+    if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
+        submission = _validate_with_cpu_limit(run_check, CpuLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
+    submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
+    return submission or await _validate_in_subprocess(body, now, shards, project, files)
+
+
+def _validate_in_thread(
+    body: bytes, run_check: Callable[[], ValidatedSubmission], cpu_clock: CpuClock
+) -> ValidatedSubmission | None:
+    """Validate a submission, or return `None` if that would hold the interpreter lock (GIL) for too long."""
+    if len(body) > _MAX_THREAD_BYTES or estimate_parse_time_s(body.decode(errors="replace")) > MAX_INLINE_PARSE_S:
+        return None
+    return _validate_with_cpu_limit(run_check, CpuLimit(cpu_clock))
+
+
+def _validate_with_cpu_limit(
+    run_check: Callable[[], ValidatedSubmission], limit: CpuLimit
+) -> ValidatedSubmission | None:
+    """Validate a submission, or return `None` if the CPU limit interrupts the validation."""
+    try:
+        with limit:
+            submission = run_check()
+    except InvalidWorkflowError:
+        if not limit.exceeded:
+            raise
+    return None if limit.exceeded else submission
+
+
+async def _validate_in_subprocess(
+    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndPolicy
+) -> ValidatedSubmission:
+    """Validate a large submission in a subprocess, whose memory is released when it exits."""
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", _SUBPROCESS_CODE, now.isoformat(), str(shards), project,
+        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
+    )  # fmt: skip
+    try:
+        output, _ = await process.communicate(pickle.dumps((body, files)))
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+    if process.returncode:
+        raise InvalidWorkflowError(["workflow: validation ran out of memory; split the workflow into smaller ones"])
+    # Unpickling is safe, because the gateway's own subprocess wrote the data.
+    submission: ValidatedSubmission | SerializedError = await asyncio.to_thread(pickle.loads, output)
+    if isinstance(submission, ValidatedSubmission):
+        return submission
+    error_type, problems = submission
+    raise error_type(problems)

@@ -1,0 +1,128 @@
+"""Builds a `Job` from a job spec: its directory, its environment variables and its commands.
+
+A job may have a setup, which consists of shell lines to run and modules to load before each of its commands. Only
+administrators write the setup. A user's command is passed to the shell as arguments, and never becomes part of the
+script.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import takewhile
+from pathlib import Path, PurePosixPath
+
+from warrener.core.shell_and_paths import add_shell_fallback
+from warrener.fs.secrets import read_secret
+from warrener.messages.dispatches import Dispatch
+from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
+from warrener.targets.base import AfterCommand, BeforeCommand, CheckpointConfig, Job, JobFinished
+from warrener.workflow.spec.task_kinds import JobSpec, TargetSetupSpec
+
+CHECKPOINTS_DIR = ".checkpoints"
+"""The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
+_SETUP_FAILED_EXIT_CODE = 126
+_SETUP_ERROR_PREFIX = "warrener: "
+
+
+def wrap_with_setup(setup: TargetSetupSpec | None, argv: Sequence[str]) -> Sequence[str]:
+    """Return a command that runs the target's `init` shell lines, loads its modules, and then executes `argv`."""
+    argv = add_shell_fallback(argv)
+    if setup is None or not (setup.init or setup.modules):
+        return argv
+    # Each line is checked separately: `-e` would also apply inside sourced profiles, which are not written for it.
+    init = [line for number, text in enumerate(setup.init, 1) for line in (text, _build_init_check(number))]
+    loaded = [line for module in setup.modules for line in (f"module load {module}", _build_module_check(module))]
+    return ("bash", "-c", "\n".join(["set -o pipefail", *init, *loaded, 'exec "$@"']), "bash", *argv)
+
+
+def _build_init_check(number: int) -> str:
+    """Return the shell line that ends the job if the preceding `init` line has failed."""
+    message = f"{_SETUP_ERROR_PREFIX}init line {number} has failed; an administrator can correct it in the targets file"
+    return f"[ $? = 0 ] || {{ echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}; }}"
+
+
+def _build_module_check(module: str) -> str:
+    """Return a shell line that ends the job unless an environment module is loaded.
+
+    The exit code of `module load` is not enough, because it can be 0 although nothing was loaded.
+    """
+    message = f"{_SETUP_ERROR_PREFIX}the module {module} cannot be loaded on this host"
+    fail = f"echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}"
+    return f'case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) {fail};; esac'
+
+
+def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinished, str]:
+    """Return a job's status and stderr, with the message of a failed `init` line or module moved into the status.
+
+    Both are returned unchanged if the job's setup did not fail.
+    """
+    others, _, last = stderr_tail.rpartition("\n")
+    if ended.exit_code != _SETUP_FAILED_EXIT_CODE or not last.startswith(_SETUP_ERROR_PREFIX):
+        return ended, stderr_tail
+    return replace(ended, error=last.removeprefix(_SETUP_ERROR_PREFIX)), others
+
+
+def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
+    """Build the `Job` to run for an attempt: its commands, environment variables, secrets and resources.
+
+    Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
+    """
+    env = {**base, **spec.env}
+    if spec.environment is not None:
+        home = spec.environment.path
+        env |= {"VIRTUAL_ENV": home, "PATH": f"{home}/bin:{env['PATH']}"}
+        env.pop("PYTHONHOME", None)
+    task_env = {
+        "WARRENER_RUN": dispatch.run,
+        "WARRENER_TASK": dispatch.task_name,
+        "WARRENER_ATTEMPT": str(dispatch.attempt),
+    }
+    if dispatch.gpus is not None:
+        task_env |= {"CUDA_VISIBLE_DEVICES": ",".join(dispatch.gpus), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
+    if dispatch.progress:
+        task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
+    if spec.checkpoint is not None:
+        task_env[CHECKPOINT_ENV_VAR] = str(directory / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
+    secret = spec.secrets.keys() - task_env.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
+    return Job(
+        argv=wrap_with_setup(spec.setup, spec.argv),
+        directory=directory,
+        files=spec.files,
+        subdirectories=_get_output_dirs(spec.outputs),
+        env=env | task_env,
+        secrets={name: read_secret(spec.secrets[name], secrets) for name in sorted(secret)},
+        timeout_s=dispatch.timeout_s,
+        before=BeforeCommand(wrap_with_setup(spec.setup, spec.before.argv), spec.before.skip_exit)
+        if spec.before
+        else None,
+        after=_build_after_command(spec),
+        checkpoint=_build_checkpoint_config(spec),
+        resources=spec.resources.to_resources(),
+        options=spec.options,
+        config=spec.setup.config if spec.setup else {},
+    )
+
+
+def _get_output_dirs(outputs: Sequence[str]) -> list[str]:
+    """Return the parent directory of each output, up to the first component with a wildcard."""
+    parents = (takewhile(lambda part: "*" not in part, PurePosixPath(name).parts[:-1]) for name in outputs)
+    return sorted({"/".join(parts) for parts in parents} - {""})
+
+
+def _build_after_command(spec: JobSpec) -> AfterCommand | None:
+    after = spec.after
+    if after is None:
+        return None
+    return AfterCommand(wrap_with_setup(spec.setup, after.argv), after.timeout.total_seconds(), after.always)
+
+
+def _build_checkpoint_config(spec: JobSpec) -> CheckpointConfig | None:
+    checkpoint = spec.checkpoint
+    if checkpoint is None:
+        return None
+    interval_s = None if checkpoint.every is None else checkpoint.every.total_seconds()
+    return CheckpointConfig(
+        signal.Signals[f"SIG{checkpoint.signal}"].value, checkpoint.stop_grace_period.total_seconds(), interval_s
+    )

@@ -1,0 +1,207 @@
+"""Computes this scheduler's demand for slots, and publishes it to the other services after a tick."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from datetime import timedelta
+from heapq import nlargest
+from itertools import islice
+from typing import TypeVar
+
+import structlog
+
+from warrener.core.field_types import MAX_DURATION_S, MAX_INT32
+from warrener.core.ids import is_valid_name
+from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
+from warrener.db.rows.tasks import TaskRow
+from warrener.messages.control import QueueDemand, SchedulerDemand
+from warrener.workflow.worker_matching import list_pause_selectors
+from warrener_services.scheduler.dispatch import reservations
+from warrener_services.scheduler.dispatch.slot_budget import (
+    compute_queue_demand,
+    count_reserved_in_flight,
+    count_within_limits,
+    has_strict_reserve,
+)
+from warrener_services.scheduler.state.peers import (
+    MIN_PUBLISH_INTERVAL,
+    PUBLISH_INTERVAL,
+    REPUBLISH_INTERVAL,
+    SOLO_PUBLISH_INTERVAL,
+)
+from warrener_services.scheduler.state.ready_queues import (
+    BLOCKED_BY_LIMIT,
+    BLOCKED_BY_MATCH,
+    BLOCKED_BY_RATE,
+    get_block_condition,
+)
+from warrener_services.scheduler.tick.tick import Tick
+
+log = structlog.get_logger(__name__)
+T = TypeVar("T")
+
+_MAX_TASK_QUEUES = 1_000
+"""The maximum number of task queues in a demand message, busiest first. Receivers would reject a longer message."""
+_MAX_QUEUED = 10_000
+_MAX_SITES = 1_000
+"""The maximum number of sites listed per task queue. A bound is needed because workflows can name any site."""
+_MAX_RESERVATIONS = 200
+_MAX_WORKER_TABLE_BYTES = 120_000
+"""The size limit of each per-worker table in a demand message.
+
+Other schedulers get no information about the workers that do not fit, and may dispatch too much to them.
+"""
+
+
+def publish_demand(tick: Tick) -> None:
+    """Broadcast how many slots this scheduler uses and needs in each task queue, if an update is due.
+
+    A scheduler without a name, as in tests, never publishes.
+    """
+    peers = tick.state.peers
+    since = peers.get_time_since_publish(tick.now)
+    if not peers.name or since < (MIN_PUBLISH_INTERVAL if peers.others else SOLO_PUBLISH_INTERVAL):
+        return
+    demands = _compute_demands(tick)
+    if since < REPUBLISH_INTERVAL and not (
+        _should_publish(tick, demands, since) if peers.others else not peers.is_published(demands)
+    ):
+        return
+    used = (
+        _truncate_table(((name, n) for name, n in tick.state.attempts.used_slots.items() if n > 0), each_bytes=12)
+        if peers.others
+        else {}
+    )
+    queue_slots = tick.state.fleet.count_slots(tick.now)
+    slots = {
+        task_queue: queue_slots[task_queue]
+        for task_queue in islice(dict.fromkeys((*demands, *queue_slots)), _MAX_TASK_QUEUES)
+    }
+    max_task_slots = _get_max_task_slots(tick)
+    detailed = {
+        task_queue: _add_scaling_details(tick, task_queue, demand, max_task_slots.get(task_queue, 1))
+        for task_queue, demand in demands.items()
+    }
+    demand = SchedulerDemand(
+        scheduler=peers.name,
+        task_queues=detailed,
+        used=used,
+        slots=slots,
+        resources=_truncate_table(tick.state.attempts.resources.items(), each_bytes=32),
+        reserved=dict(islice(reservations.iter_published_reservations(tick), _MAX_RESERVATIONS)),
+    )
+    tick.outbox.send_hint("demand", demand)
+    peers.mark_published(demands, tick.now)
+
+
+def _truncate_table(by_worker: Iterable[tuple[str, T]], *, each_bytes: int) -> dict[str, T]:
+    """Return the per-worker entries that fit in a demand message, if each takes `each_bytes` plus its name's length."""
+    found: dict[str, T] = {}
+    remaining_bytes = _MAX_WORKER_TABLE_BYTES
+    for name, value in by_worker:
+        if (remaining_bytes := remaining_bytes - len(name) - each_bytes) < 0:
+            break
+        found[name] = value
+    return found
+
+
+def _should_publish(tick: Tick, demands: dict[TaskQueue, QueueDemand], since: timedelta) -> bool:
+    """Return whether the other schedulers need an update now in order to divide the slots correctly."""
+    toggled = tick.state.peers.list_toggled_queues(demands)
+    if not demands and not toggled:
+        return False  # The other schedulers treat silence as zero demand.
+    return since >= PUBLISH_INTERVAL or any(_affects_peer_shares(tick, task_queue, demands) for task_queue in toggled)
+
+
+def _compute_demands(tick: Tick) -> dict[TaskQueue, QueueDemand]:
+    state = tick.state
+    found: dict[TaskQueue, QueueDemand] = {}
+    for task_queue in state.attempts.queue_loads.keys() | state.ready_queues.groups.keys():
+        in_flight = max(
+            0, state.attempts.queue_loads[task_queue].in_flight if task_queue in state.attempts.queue_loads else 0
+        )
+        state.ready_queues.list_heads(state.ready_queues.groups[task_queue])
+        ready, weight = compute_queue_demand(state, task_queue)
+        if in_flight or state.ready_queues.groups[task_queue].queues:
+            found[task_queue] = QueueDemand(in_flight=in_flight, ready=min(ready, MAX_INT32), weight=weight)
+            if task_queue in state.scheduling.policy.reserves:
+                found[task_queue] = _add_reserve_details(tick, task_queue, found[task_queue])
+    return dict(nlargest(_MAX_TASK_QUEUES, found.items(), key=lambda entry: entry[1].total))
+
+
+def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand) -> QueueDemand:
+    """Add to a task queue's demand the fields that schedulers need to keep its reserved slots free together."""
+    state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
+    reserved = count_reserved_in_flight(
+        state, task_queue, len({entry.location for entry in state.fleet.list_available(task_queue, tick.now)})
+    )
+    is_idle = demand.in_flight <= reserved and has_strict_reserve(state, task_queue)
+    slots = [
+        ready_queue.key.need.slots
+        for _, ready_queue in state.ready_queues.list_heads(state.ready_queues.groups[task_queue])
+        if is_idle
+    ]
+    if not (slots and state.peers.get_published_demand(task_queue)):
+        load.idle_since = load.turn_since = None
+    if slots:
+        load.idle_since = load.idle_since or tick.now
+    return demand.model_copy(
+        update={"in_reserve": reserved, "idle_since": load.idle_since, "next_slots": max(slots, default=0)}
+    )
+
+
+def _iter_startable_tasks(tick: Tick, task_queue: TaskQueue) -> Iterator[TaskRow]:
+    """Yield the ready tasks that could start if there were more workers like the existing ones."""
+    pauses = tick.state.fleet.restrictions.pauses
+    for ready_queue in tick.state.ready_queues.groups[task_queue].queues.values():
+        condition, first = get_block_condition(ready_queue), ready_queue.window.first
+        is_paused = bool(pauses) and first is not None and not pauses.isdisjoint(list_pause_selectors(first))
+        if (
+            not is_paused
+            and condition not in (BLOCKED_BY_LIMIT, BLOCKED_BY_RATE)
+            and not (condition == BLOCKED_BY_MATCH and ready_queue.key.requirements_digest)
+        ):
+            yield from islice(ready_queue.window, count_within_limits(tick.state, ready_queue))
+
+
+def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
+    """Return the slot count of the largest in-flight task, for each task queue with a multi-slot task in flight."""
+    found: dict[TaskQueue, int] = {}
+    for row in tick.state.attempts.in_flight.values():
+        if row.slots > 1:
+            found[row.task_queue] = max(row.slots, found.get(row.task_queue, 1))
+    return found
+
+
+def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand, max_task_slots: int) -> QueueDemand:
+    """Add to a task queue's demand the backlog details that the autoscaler and workers use to decide on its slots."""
+    state = tick.state
+    load = state.attempts.queue_loads.get(task_queue)
+    ready = list(islice(_iter_startable_tasks(tick, task_queue), _MAX_QUEUED))
+    task_slots = [row.slots for row in ready]
+    sites: Counter[str] = Counter()
+    if task_queue in SITE_BOUND_QUEUES:
+        for row in ready:
+            location = state.runs.sites.get(row.run)
+            if is_valid_name(site := row.site or (location.site if location else "")):
+                sites[site] += row.slots
+    oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
+    return demand.model_copy(
+        update={
+            "queued": sum(task_slots),
+            "sites": dict(sites.most_common(_MAX_SITES)),
+            "max_task_slots": max([max_task_slots, *task_slots]),
+            "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), MAX_DURATION_S),
+            "method": load.placement_method if load else "",
+            "mean_s": load.typical_s if load else 0.0,
+        }
+    )
+
+
+def _affects_peer_shares(tick: Tick, task_queue: TaskQueue, demands: dict[TaskQueue, QueueDemand]) -> bool:
+    """Return whether total demand exceeds a task queue's slots, so that our demand affects the others' shares."""
+    peers = tick.state.peers
+    own = max(peers.get_published_demand(task_queue), demands[task_queue].total if task_queue in demands else 0)
+    slots = tick.state.count_queue_slots(task_queue, tick.state.fleet.list_available(task_queue, tick.now), tick.now)
+    return sum(demand.total for demand in peers.get_queue_demands(task_queue, tick.now).values()) + own > slots

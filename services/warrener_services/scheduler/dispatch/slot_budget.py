@@ -1,0 +1,204 @@
+"""Computes how much one dispatch pass may send to a task queue, given free slots and per-class reserves."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+
+from warrener.core.task_queues import TaskQueue
+from warrener.scheduling.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
+from warrener.scheduling.ordering import get_share_weight
+from warrener.scheduling.placement.costs import AffinityCost
+from warrener_services.scheduler.state.peers import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
+from warrener_services.scheduler.state.priority_bands import ReadyQueue
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.state.workers.models import WorkerRecord
+from warrener_services.scheduler.tick.tick import Tick
+
+_TURN_SETTLE_TIME = 2 * MIN_PUBLISH_INTERVAL + PUBLISH_INTERVAL
+"""How long a scheduler waits before it uses its turn at the unreserved slots of a task queue with a strict reserve.
+
+After this time, the other schedulers know whose turn it is, and their earlier dispatches are known to this one.
+"""
+
+
+class DispatchBudget:
+    """The number of slots that one dispatch pass may still fill in a task queue.
+
+    If the queue has reserved slots, nothing is prefetched: a task is dispatched only when a slot is free.
+    """
+
+    def __init__(self, tick: Tick, task_queue: TaskQueue, workers: Sequence[WorkerRecord]) -> None:
+        state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
+        self._tick, self._task_queue, self._load, self._workers = tick, task_queue, load, workers
+        self.reserves = state.scheduling.policy.reserves.get(task_queue, {})
+        total_slots = state.count_queue_slots(task_queue, workers, tick.now)
+        self.locations = {worker.location for worker in workers}
+        self._reserved_slots = {
+            name: entry.slots[task_queue] * len(self.locations) for name, entry in self.reserves.items()
+        }
+        held = {name: slots for name, slots in self._reserved_slots.items() if not self.reserves[name].lend}
+        slots = max(1, total_slots - sum(held.values()))  # Reserves always leave at least one slot for other classes.
+        self._in_flight = load.in_flight - count_reserved_in_flight(state, task_queue, len(self.locations))
+        self._available_slots = self._total_slots = total_slots
+        self._may_start_exclusively = True
+        if state.peers.others:
+            peer_demands = state.peers.get_queue_demands(task_queue, tick.now).values()
+            self._available_slots -= sum(entry.in_flight for entry in peer_demands)
+            share = (
+                self._compute_strict_share(slots)
+                if has_strict_reserve(state, task_queue)
+                else self._compute_share(slots)
+            )
+            slots = min(share, slots - sum(entry.unreserved_in_flight for entry in peer_demands)) if held else share
+        self.credit = compute_credit(
+            slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
+            ending_soon=load.expected_ends.count_ending_soon(tick.now, state.attempts.in_flight),
+        )  # fmt: skip
+        self.dispatched = 0
+
+    def _compute_share(self, slots: int) -> int:
+        ready, weight = compute_queue_demand(self._tick.state, self._task_queue)
+        return self._tick.state.peers.get_share(
+            self._task_queue, slots, self._load.in_flight + ready, self._tick.now, weight
+        )
+
+    def _compute_strict_share(self, slots: int) -> int:
+        """Return this scheduler's share of the unreserved slots of a task queue that has a strict reserve.
+
+        The share is based only on demand that the other schedulers already know about.
+        """
+        state, load, now, name = self._tick.state, self._load, self._tick.now, self._tick.state.peers.name
+        known = state.peers.get_propagated_demand(self._task_queue, now)
+        allocations = state.peers.get_reserve_allocations(self._task_queue, slots, now)
+        turn = choose_next_scheduler(allocations)
+        if turn is not None or known < load.in_flight + compute_queue_demand(state, self._task_queue)[0]:
+            state.schedule_poll(now + MIN_PUBLISH_INTERVAL)
+        load.turn_since = min(load.turn_since or now, now) if turn == name else None
+        is_ours = load.turn_since is not None and now - load.turn_since >= _TURN_SETTLE_TIME
+        self._may_start_exclusively = is_ours and not any(entry.taken for entry in allocations.values())
+        if turn is None:
+            return min(known, divide_strict_slots(slots, allocations)[name])
+        return max(allocations[name].share, allocations[name].next_slots) if is_ours else 0
+
+    def get_reserved_free(self, task_class: str) -> int:
+        """Return how many of its reserved slots a task class may fill now."""
+        if task_class not in self._reserved_slots:
+            return 0
+        return max(
+            0,
+            min(
+                self._reserved_slots[task_class] - self._load.classes[task_class],
+                self._available_slots - self._load.in_flight,
+            ),
+        )
+
+    def leaves_reserves_free(self, slots: int, *, is_boosted: bool) -> bool:
+        """Return whether a task that needs `slots` slots can start without using slots reserved for other task classes.
+
+        A task that is too large ever to satisfy this may start when no other unreserved slot is in use. If `is_boosted`
+        is set, the task is getting a turn so that its priority does not starve, and may take one reserved slot.
+        """
+        is_alone = self._may_start_exclusively and not self._in_flight + self.dispatched
+        return self.dispatched + slots <= self.credit.free or (is_boosted and slots == 1) or is_alone
+
+    def exceeds_open_slots(self, slots: int, task_class: str) -> bool:
+        """Return whether a task is so large that it would need slots that are strictly reserved for other classes."""
+        return slots > self._tick.state.scheduling.policy.count_usable_slots(
+            self._task_queue, task_class, self._total_slots, len(self.locations)
+        )
+
+    def spend(self, slots: int, task_class: str) -> None:
+        """Deduct the slots of a task that is about to be dispatched from the slots that may still be filled."""
+        is_held = task_class in self.reserves and not self.reserves[task_class].lend
+        self.dispatched += max(0, slots - self.get_reserved_free(task_class)) if is_held else slots
+        if self.dispatched:
+            self._load.idle_since = self._load.turn_since = None
+
+    def iter_reserved_exclusions(self, slots: int) -> Iterator[AffinityCost]:
+        """Yield a constraint that excludes the sites where a task would use slots reserved for other classes."""
+        state, free_slots, total_slots = self._tick.state, Counter[str](), Counter[str]()
+        peer_usage = state.peers.get_used_slots(self._tick.now)
+        for worker in self._reserve_workers:
+            total_slots[worker.site] += worker.slots
+            free_slots[worker.site] += (
+                worker.slots - state.attempts.used_slots.get(worker.name, 0) - peer_usage.get(worker.name, 0)
+            )
+        if full := {
+            site
+            for site, free in free_slots.items()
+            if free < min(slots + self._unused_reserves[site], total_slots[site])
+        }:
+            yield AffinityCost(
+                "worker", tuple((worker.name, None) for worker in self._reserve_workers if worker.site in full)
+            )
+
+    @cached_property
+    def _reserve_workers(self) -> list[WorkerRecord]:
+        """The workers that can run tasks of the task classes that have reserved slots."""
+        dedications = {f"class={name}" for name in self.reserves}
+        return [entry for entry in self._workers if not entry.dedicated or entry.dedicated & dedications]
+
+    @cached_property
+    def _unused_reserves(self) -> dict[str, int]:
+        """The number of reserved slots at each site that their classes are not using."""
+        sites: dict[str | None, str] = {worker.name: worker.site for worker in self._reserve_workers}
+        held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
+        used: Counter[tuple[str, str]] = Counter()
+        for row in (
+            self._tick.state.attempts.in_flight.values() if any(self._load.classes[name] for name in held) else ()
+        ):
+            if row.worker in sites:
+                used[sites[row.worker], row.scheduling_key.task_class] += row.slots
+        return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
+
+
+def has_strict_reserve(state: SchedulerState, task_queue: TaskQueue) -> bool:
+    """Return whether a task queue has reserved slots that other classes must never use."""
+    return any(
+        entry.strict and not entry.lend for entry in state.scheduling.policy.reserves.get(task_queue, {}).values()
+    )
+
+
+def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites: int) -> int:
+    """Return how many of this scheduler's in-flight slots in a task queue are reserved slots."""
+    reserves = state.scheduling.policy.reserves.get(task_queue, {})
+    classes = state.attempts.queue_loads[task_queue].classes
+    return sum(
+        [min(entry.slots[task_queue] * sites, classes[name]) for name, entry in reserves.items() if not entry.lend]
+    )
+
+
+def compute_queue_demand(state: SchedulerState, task_queue: TaskQueue) -> tuple[int, float]:
+    """Return how many slots a task queue's ready tasks could use, and the total fair-share weight of their owners.
+
+    Tasks that are blocked by anything other than a lack of slots are not counted.
+    """
+    ready_queues = list(state.ready_queues.iter_waiting_for_slots(task_queue))
+    weight = sum(
+        get_share_weight(key, state.ready_queues.share_usage.weights)
+        for key in {ready_queue.share_key for ready_queue in ready_queues}
+        if key
+    )
+    return sum(_estimate_slots(state, ready_queue) for ready_queue in ready_queues), weight
+
+
+def _estimate_slots(state: SchedulerState, ready_queue: ReadyQueue) -> int:
+    slots_per_task = ready_queue.key.need.slots
+    return max(
+        slots_per_task,
+        math.ceil(
+            min(
+                count_within_limits(state, ready_queue) * slots_per_task * ready_queue.eligible_fraction,
+                ready_queue.max_concurrent_slots,
+            )
+        ),
+    )
+
+
+def count_within_limits(state: SchedulerState, ready_queue: ReadyQueue) -> int:
+    """Return how many tasks in a ready queue could start without exceeding their concurrency limits."""
+    limits = ready_queue.key.limits
+    return min(len(ready_queue.window), state.limits.count_startable(limits)) if limits else len(ready_queue.window)

@@ -1,0 +1,225 @@
+"""Polls the database once a second for new runs, run commands and due tasks, and refills the ready queues.
+
+The same poll also runs the periodic checks, such as the detection of silent workers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from datetime import timedelta
+from typing import TypeVar
+
+from warrener.core.ids import RunId
+from warrener.core.task_states import TaskState
+from warrener.db.rows.run_commands import RunCommand
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import TaskRow
+from warrener_services.scheduler.dispatch.periodic_checks import run_periodic_checks
+from warrener_services.scheduler.handlers import run_commands
+from warrener_services.scheduler.handlers.host_restrictions import poll_host_restrictions
+from warrener_services.scheduler.handlers.submissions import expand_accepted_run
+from warrener_services.scheduler.handlers.timers import handle_due_task, recall_overbooked
+from warrener_services.scheduler.handlers.worker_failures import detect_silent_workers
+from warrener_services.scheduler.lifecycle.admission import recheck_waiting
+from warrener_services.scheduler.lifecycle.site_pinning import poll_lost_sites
+from warrener_services.scheduler.tick.tick import Tick
+
+T = TypeVar("T")
+
+POLL_INTERVAL = timedelta(seconds=1)
+"""How often the scheduler polls the database when nothing wakes it earlier."""
+MAX_AGED_PER_POLL = 2_000
+"""The maximum number of tasks whose priority is aged in one poll.
+
+A higher value makes ticks longer. A lower value delays the ageing of a long queue.
+"""
+MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES = 10_000, 256 * 1024 * 1024
+"""The maximum number and total size of stored dead letters. The oldest are deleted first."""
+_MAX_REFILLS_PER_TICK = 200
+"""The maximum number of ready queues refilled in one tick.
+
+There may be a ready queue for every limit, and all of them are empty when a scheduler starts.
+"""
+_PAGE_SIZE = 500
+_DUE_BATCH_SIZE = 100
+"""The maximum number of due tasks per tick. Otherwise 10,000 leases that fall due together would delay submissions."""
+
+
+def is_poll_due(tick: Tick) -> bool:
+    """Return whether it is time to poll the database."""
+    state = tick.state
+    return bool(state.epochs) and state.next_poll_at is not None and tick.now >= state.next_poll_at
+
+
+def poll_database(tick: Tick) -> None:
+    """Process new runs, run commands and due tasks if a poll is due."""
+    state = tick.state
+    if not is_poll_due(tick):
+        return
+    state.next_poll_at = tick.now + POLL_INTERVAL
+    if state.has_new_dead_letters:
+        tick.tx.diagnostics.trim_dead_letters(MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES)
+        state.has_new_dead_letters = False
+    poll_host_restrictions(tick)
+    run_periodic_checks(tick)
+    detect_silent_workers(tick)
+    recheck_waiting(tick)
+    limit = _PAGE_SIZE + len(state.quarantine)  # Read extra rows, so that quarantined rows cannot fill the page.
+    accepted = tick.tx.runs.list_accepted(state.epochs, limit)
+    _expand_accepted(tick, accepted, limit)
+    pending = tick.tx.commands.list_pending(state.epochs, limit)
+    in_progress: set[RunId] = set()  # Runs with an incomplete command. Their later commands must wait.
+    chunked = {run for run, expansion in state.runs.expansions.items() if expansion.command is not None}
+    for command in _iter_unquarantined(
+        tick,
+        _iter_runnable_commands(tick, _add_quiet_commands(tick, pending, limit)),
+        lambda command: (command.run, command.id),
+    ):
+        if command.run in chunked or command.id in tick.changes.commands.done:
+            continue
+        if (
+            not tick.is_full
+            and (command.run not in in_progress or _overtakes_rerun(tick, command))
+            and _run_command(tick, command)
+        ):
+            tick.changes.commands.done.append(command.id)
+        else:
+            in_progress.add(command.run)
+            tick.runs.crash_points.append("scheduler.command-started")
+    due_limit = _DUE_BATCH_SIZE + len(state.quarantine)
+    due = tick.tx.tasks.list_due(state.epochs, tick.now, due_limit)
+    _handle_due(tick, due, due_limit)
+    recall_overbooked(tick)
+    poll_lost_sites(tick)
+    is_page_full = limit in (len(accepted), len(pending)) or len(due) == due_limit
+    if (is_page_full and tick.cpu.retry_at is None) or tick.is_full or tick.changes.commands.new:
+        state.next_poll_at = tick.now  # There may be more work.
+    elif any(not run.tasks and state.owns(run.shard) for run in tick.runs.new.values()):
+        state.next_poll_at = tick.now  # Runs created in this tick were not yet visible to this poll.
+
+
+def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limit: int) -> None:
+    """Create the tasks of newly accepted runs, starting with workflows that have used little scheduler CPU time.
+
+    Runs of those workflows are included even if they are not in `page`.
+    """
+    found = {run.id: (run, definition) for run, definition in page}
+    # A page of large definitions is truncated, so its length does not show whether there are more runs.
+    for exclusion in tick.cpu.get_exclusions("runs") if page else ():
+        found |= {entry[0].id: entry for entry in tick.tx.runs.list_accepted(tick.state.epochs, limit, exclusion)}
+    tick.cpu.next_phase()
+    by_tier = sorted(found.values(), key=lambda entry: tick.cpu.get_tier(entry[0]))
+    for run, definition in _iter_unquarantined(tick, by_tier, lambda entry: entry[0].id):
+        if not tick.is_full and tick.cpu.allows(run):
+            with tick.cpu.step(run):
+                expand_accepted_run(tick, run, definition)
+    tick.cpu.next_phase()
+
+
+def _add_quiet_commands(tick: Tick, page: Sequence[RunCommand], limit: int) -> list[RunCommand]:
+    """Return a page of run commands, plus later ones for workflows that have used little scheduler CPU time."""
+    found = {entry.id: entry for entry in page}
+    for exclusion in tick.cpu.get_exclusions("run_commands") if len(page) == limit else ():
+        found |= {entry.id: entry for entry in tick.tx.commands.list_pending(tick.state.epochs, limit, exclusion)}
+    return [found[key] for key in sorted(found)]
+
+
+def _overtakes_rerun(tick: Tick, command: RunCommand) -> bool:
+    """Return whether a run command may execute ahead of a pending rerun of the same run.
+
+    The rerun is waiting for tasks to stop, and a cancel, pause, resume, approval or rejection may be what unblocks it.
+    """
+    may_unblock = command.action in ("cancel", "pause", "resume", "approve", "reject")
+    return may_unblock and any(run.rerun_pending for run in tick.runs.read_many({command.run}).values())
+
+
+def _run_command(tick: Tick, command: RunCommand) -> bool:
+    """Execute a command if the CPU budget allows, and return whether it is complete. A cancel is never postponed."""
+    run = tick.runs.read_many({command.run}).get(command.run)
+    if run is None:
+        return True
+    if command.action != "cancel" and not tick.cpu.allows(run):
+        return False
+    with tick.cpu.step(run):
+        return run_commands.handle_command(tick, command)
+
+
+def _handle_due(tick: Tick, page: Sequence[TaskRow], limit: int) -> None:
+    """Handle the tasks whose timer has expired, starting with workflows that have used little scheduler CPU time.
+
+    Tasks of those workflows are included even if they are not in `page`.
+    """
+    found = {row.ref: row for row in page}
+    for exclusion in tick.cpu.get_exclusions("tasks") if len(page) == limit else ():
+        found |= {row.ref: row for row in tick.tx.tasks.list_due(tick.state.epochs, tick.now, limit, exclusion)}
+    tick.cpu.next_phase()
+    for row in _iter_valid_tasks(tick, sorted(found.values(), key=tick.cpu.get_tier)):
+        # A postponed task is left unchanged, so it keeps its position and costs no write.
+        if row.state is not TaskState.WAITING or not row.templated or tick.cpu.allows(row):
+            handle_due_task(tick, row)
+
+
+def _iter_valid_tasks(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
+    """Yield the valid rows, and all rows being cancelled, because cancelling is how a user removes a corrupt task."""
+    yield from _iter_unquarantined(
+        tick, [row for row in due if row.state is TaskState.CANCELLING], lambda row: (*row.ref, "cancel")
+    )
+    others = [row for row in due if row.state is not TaskState.CANCELLING]
+    yield from _iter_unquarantined(tick, tick.state.filter_valid_tasks(others, tick.now), lambda row: row.ref)
+
+
+def _iter_runnable_commands(tick: Tick, pending: Sequence[RunCommand]) -> Iterator[RunCommand]:
+    """Yield the run commands that may execute, leaving out those that come after a quarantined command of their run.
+
+    A cancel is yielded even then.
+    """
+    stuck: set[RunId] = set()
+    for command in pending:
+        if tick.state.quarantine.holds((command.run, command.id), tick.now):
+            stuck.add(command.run)
+        elif command.run not in stuck or command.action == "cancel":
+            yield command
+
+
+def age_priorities(tick: Tick) -> None:
+    """Raise the priority level of a batch of long-waiting ready tasks in the database.
+
+    Call this before the tick changes any task.
+    """
+    for ready_queue in tick.tx.tasks.age_priorities(tick.state.epochs, tick.now, MAX_AGED_PER_POLL):
+        tick.state.ready_queues.edit_window(ready_queue).mark_stale()
+
+
+def retry_quarantined_rows(tick: Tick) -> None:
+    """Reload the ready queues and recheck the maps when a corrupt row's quarantine ends, so that it is tried again."""
+    if tick.state.quarantine.remove_expired(tick.now):
+        tick.state.maps.mark_all_pending()
+        for ready_queue in tick.tx.tasks.list_ready_queues(tick.state.epochs):
+            tick.state.ready_queues.edit_window(ready_queue).mark_stale()
+
+
+def refill_windows(tick: Tick) -> None:
+    """Load more tasks from the database for the ready queues that have few left in memory, up to a limit per tick."""
+    state = tick.state
+    low = state.ready_queues.take_to_refill(_MAX_REFILLS_PER_TICK)
+    if len(low) == _MAX_REFILLS_PER_TICK:
+        state.schedule_poll(tick.now)
+    for ready_queue in low:
+        window = ready_queue.window
+        # Read extra rows, so that quarantined rows cannot fill the page.
+        limit = window.capacity + len(state.quarantine)
+        shards = window.shards if window.shards is not None and len(window.shards) == 1 else state.epochs
+        stored = tick.tx.tasks.list_ready(shards, ready_queue.key, limit)
+        rows = [
+            row for row in state.filter_valid_tasks(stored, tick.now) if not state.quarantine.holds(row.ref, tick.now)
+        ]
+        state.ready_queues.refill(ready_queue.key, rows, max(1, limit - len(stored) + len(rows)))
+
+
+def _iter_unquarantined(tick: Tick, items: Iterable[T], name: Callable[[T], Hashable]) -> Iterator[T]:
+    """Yield the rows that are not quarantined, and keep `tick.current_row` set to the row being processed."""
+    for item in items:
+        if not tick.state.quarantine.holds(name(item), tick.now):
+            tick.current_row = name(item)
+            yield item
+    tick.current_row = None

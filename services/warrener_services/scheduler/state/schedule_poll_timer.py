@@ -1,0 +1,44 @@
+"""The timer of the poll for due schedules. The schedules themselves are not kept in memory."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+_MAX_INTERVAL = timedelta(seconds=1)
+_MIN_INTERVAL = timedelta(seconds=0.25)
+"""The minimum time between two polls, unless there is a backlog.
+
+A higher value means fewer ticks when there are many schedules, but later starts.
+"""
+LOOKAHEAD = 2 * _MAX_INTERVAL
+"""How far ahead a poll reads due times."""
+
+
+@dataclass(slots=True)
+class SchedulePollTimer:
+    """Decides when to poll for due schedules and run timers. A new timer is due immediately."""
+
+    _next_at: datetime | None = None
+    _has_work: bool = False
+
+    @property
+    def wake_at(self) -> datetime | None:
+        """When a tick must run for the next poll, or None if the next regular tick is soon enough."""
+        return self._next_at if self._has_work else None
+
+    def is_due(self, now: datetime) -> bool:
+        """Return whether it is time to poll, or the clock was set back."""
+        return self._next_at is None or not now < self._next_at <= now + _MAX_INTERVAL
+
+    def record_poll(self, first_due_at: datetime, now: datetime) -> None:
+        """Set the timer after a poll. `first_due_at` is the next due time, or the end of the lookahead."""
+        self._has_work = first_due_at < now + LOOKAHEAD
+        if first_due_at <= now:
+            self._next_at = now
+        else:
+            self._next_at = min(max(first_due_at, now + _MIN_INTERVAL), now + _MAX_INTERVAL)
+
+    def request_poll(self, now: datetime) -> None:
+        """Poll again soon, because a schedule needs a refresh."""
+        self._next_at, self._has_work = min(self._next_at or now, now + _MIN_INTERVAL), True
