@@ -172,6 +172,10 @@ class ScheduleOccurrenceView(ResponseModel):
     state: LongString
     reason: LongString | None = None
     detail: LongString | None = None
+    triggered_by: LongString | None = Field(default=None, description="The user who triggered a manual occurrence.")
+    superseded_by: UtcDatetime | None = Field(
+        default=None, description="The logical time of the occurrence that replaced this one."
+    )
     run: LongString | None = None
     run_state: LongString | None = None
     at: UtcDatetime = Field(description="When the scheduler processed the occurrence.")

@@ -52,6 +52,8 @@ class TaskView(ResponseModel):
         "It is null if the task is waiting for its map items or its child run.",
     )
     message: LongString | None = None
+    cache_hit: bool = Field(default=False, description="Whether the task succeeded with a cached result.")
+    has_note: bool = Field(default=False, description="Whether the task succeeded with a warning in `message`.")
     exit_code: Int64 | None = None
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")
     progress: ProgressSnapshot | None = Field(

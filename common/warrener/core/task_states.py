@@ -63,6 +63,8 @@ class TaskFlag(IntFlag):
     ABORTED_RUN = 2  # The task has aborted its run through `abort_on`, and the abort is still in effect.
     SURVIVES_WORKER = 4  # The attempt keeps running without its worker and without a lease, as a batch job does.
     APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
+    CACHE_HIT = 16  # The task succeeded with a cached result.
+    HAS_NOTE = 32  # The task succeeded, but its message is a warning, such as a failed data quality check.
 
 
 class DeferredWaitType(StrEnum):

@@ -159,7 +159,7 @@ async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRunReq
         run.waits_for = "origin"
     zone = get_timezone("UTC") if schedule is None else schedule.zone
     occurrence = new_occurrence(deployed, logical_time, zone, now, origin_type="manual", origin=run.id)
-    occurrence = occurrence._replace(state=ScheduleOccurrenceState.STARTED, run=run.id, detail=f"by {request.by}")
+    occurrence = occurrence._replace(state=ScheduleOccurrenceState.STARTED, run=run.id, triggered_by=request.by)
     return (await admit_submission(gateway, replace(submission, occurrences=[occurrence]))).runs[0]
 
 

@@ -10,6 +10,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.core.ids import RunId
+from warrener.core.task_states import TaskFlag
 from warrener.db.rows.limits import LimitRow
 
 
@@ -36,6 +37,7 @@ def test_only_leader_runs_and_inherits_priority_of_followers(events_harness: Eve
         events_harness.get_task(follower).output,
         events_harness.get_task(submit_cached(events_harness)).message,
     ) == ("7", f"cache hit, computed by {leader}/a")
+    assert [events_harness.get_task(run).flags for run in (leader, follower)] == [TaskFlag.NONE, TaskFlag.CACHE_HIT]
     assert counts(events_harness) == (1, 1, 2)
 
 

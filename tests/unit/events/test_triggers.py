@@ -11,6 +11,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidRequestError
+from warrener.core.task_states import TaskFlag
 
 
 def deploy_with_trigger(events_harness: EventsHarness, tasks: Any = None, **on: Any) -> None:
@@ -251,6 +252,7 @@ def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_
     run = events_harness.start_run({"a": call(produces={"dataset": "orders", "checks": {"filled": "false"}})})
     events_harness.finish_attempts()
     assert events_harness.get_task(run).message == "note: the check filled blocks orders"
+    assert events_harness.get_task(run).flags == TaskFlag.HAS_NOTE
     workflow = {"workflow": "w", "on": {"datasets": "order"}, "params": {"day": 1}, "tasks": {"a": call()}}
     assert "did you mean 'orders'" in events_harness.client.deploy(workflow).warnings[0]
     assert (

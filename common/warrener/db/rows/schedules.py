@@ -113,6 +113,10 @@ class ScheduleOccurrenceRow(NamedTuple):
     """The final state of the occurrence's run, recorded when the run is deleted from the database."""
     run_finished_at: datetime | None = None
     """The time at which that run finished."""
+    triggered_by: str | None = None
+    """The user who triggered a manual occurrence."""
+    superseded_by: datetime | None = None
+    """The logical time of the occurrence that replaced this one."""
 
 
 def new_occurrence(

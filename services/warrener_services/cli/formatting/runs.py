@@ -224,7 +224,7 @@ def format_task_note(task: TaskView) -> str:
     if task.progress is not None and task.state in LEASED_STATES:
         return format_attempt_progress(task.progress)
     note = task.message or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""
-    is_plain = task.state is TaskState.SUCCEEDED and not note.startswith(("note: ", "cache hit"))
+    is_plain = task.state is TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
     return "" if is_plain or note == task.state else format_failure_line(note, get_max_width(_MAX_MESSAGE_CHARS))
 
 

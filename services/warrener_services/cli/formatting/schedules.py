@@ -165,11 +165,12 @@ def _format_stored_time(occurrence: ScheduleOccurrenceView) -> str:
 def _list_occurrence_notes(occurrence: ScheduleOccurrenceView) -> Iterator[str]:
     if occurrence.backfill is not None:
         yield f"backfill {occurrence.backfill}"
-    reason = "triggered" if occurrence.origin_type == "manual" else (occurrence.reason or "").replace("_", " ")
-    if reason:
-        yield (" " if (occurrence.detail or "").startswith("by ") else ": ").join(
-            filter(None, (reason, occurrence.detail))
-        )
+    if occurrence.triggered_by is not None:
+        yield f"triggered by {occurrence.triggered_by}"
+    elif occurrence.superseded_by is not None:
+        yield f"superseded by the occurrence at {format_timestamp(occurrence.superseded_by)}"
+    elif occurrence.reason:
+        yield ": ".join(filter(None, (occurrence.reason.replace("_", " "), occurrence.detail)))
 
 
 def _warn_if_overdue(views: Sequence[ScheduleView]) -> None:

@@ -20,7 +20,7 @@ from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_states import LEASED_STATES, TaskState
+from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState
 from warrener.core.validation_messages import suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.logs_and_messages import DeadLetterRow
@@ -227,6 +227,8 @@ def build_task_view(
     """Build the summary view of a task. For a map, `items` is its size and its number of items in each state."""
     return TaskView.from_row(
         row,
+        cache_hit=TaskFlag.CACHE_HIT in row.flags,
+        has_note=TaskFlag.HAS_NOTE in row.flags,
         items=None if items is None else MapItemsView(size=items[0], counts=items[1]),
         progress=None if usage is None else parse_progress(usage.progress),
     )

@@ -30,7 +30,7 @@ from warrener.messages.control import SchedulerWakeupMessage
 from warrener.scheduling.wait_state import CacheHit
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
-from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
+from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_from_cache, succeed_task
 from warrener_services.scheduler.lifecycle.started_task_revision import restore_queue_times
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, get_block_condition
@@ -88,7 +88,7 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
                 tick, row, cache_hit=hit, cache_attempt={"fetch": [*state.cache_outputs], **hit.producer}
             )
         else:
-            succeed_task(tick, row, TaskTransition.RESOLVE, output=hit.output, cause=None, message=hit.message)
+            succeed_from_cache(tick, row, TaskTransition.RESOLVE, hit)
     elif reason is TaskWakeReason.LEAD:
         _resume_after_wait(tick, row, leader_ticket=wakeup.ticket)
         # Keep the original queue time. Otherwise each handover would send the work to the back of the queue.

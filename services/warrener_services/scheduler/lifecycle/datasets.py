@@ -13,10 +13,11 @@ from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import dump_json
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.events import ANY_KEY, EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key, split_data_path
+from warrener.scheduling.wait_state import CacheHit
 from warrener.workflow.planning.unresolved_spec import build_context, parse_unresolved_spec
 from warrener.workflow.templates.compiler import compile_template
 from warrener.workflow.templates.filters import TemplateOutputBudget
@@ -64,10 +65,18 @@ def succeed_task(tick: Tick, row: TaskRow, transition: TaskTransition, **fields:
                 notes.append("the task has `defer`, but finished without deferring (see `warrener tasks defer`)")
             if notes:
                 fields["message"] = f"note: {notes[0]}"
+                tick.tasks.set_flag(row, TaskFlag.HAS_NOTE)
         except TaskFailedError as error:
             transition = TaskTransition.CONFIRM_CANCEL if row.state is TaskState.CANCELLING else TaskTransition.FAIL
             fields |= {"cause": FailureCause.TEMPLATE, "message": f"task '{row.name}', {error}", "output": None}
     tick.transition(row, transition, **fields)
+
+
+def succeed_from_cache(tick: Tick, row: TaskRow, transition: TaskTransition, hit: CacheHit) -> None:
+    """Mark a task as succeeded with a cached result."""
+    succeed_task(tick, row, transition, output=hit.output, cause=None, message=hit.message)
+    if row.state is TaskState.SUCCEEDED:
+        tick.tasks.set_flag(row, TaskFlag.CACHE_HIT)
 
 
 def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> list[str]:

@@ -17,18 +17,12 @@ from warrener.core.task_states import DeferredWaitType, TaskState, TaskTransitio
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import (
-    compute_short_digest,
-    format_task_key,
-)
-from warrener.events.wait_conditions import (
-    CallbackCondition,
-    ExternalJob,
-)
+from warrener.events.topics import compute_short_digest, format_task_key
+from warrener.events.wait_conditions import CallbackCondition, ExternalJob
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.workflow.planning.unresolved_spec import parse_unresolved_spec
 from warrener.workflow.spec.external_jobs import TOKEN_ARGUMENT
-from warrener_services.scheduler.lifecycle.datasets import succeed_task
+from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.waits import repeat_attempt, start_wait
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -54,7 +48,7 @@ def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) ->
         tick.update_wait_state(row, cache_attempt=None, inputs_digest=compute_short_digest(str(report.output)))
         repeat_attempt(tick, row, "its inputs were hashed for the cache key")
     elif is_done:
-        succeed_task(tick, row, TaskTransition.SUCCEED, output=hit.output, cause=None, message=hit.message)
+        succeed_from_cache(tick, row, TaskTransition.SUCCEED, hit)
     else:
         tick.update_wait_state(row, cache_attempt=None)
         repeat_attempt(tick, row, f"cache miss: {report.message}")

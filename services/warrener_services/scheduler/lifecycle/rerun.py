@@ -607,7 +607,7 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
     for name, value in _INITIAL_FIELDS.items():
         setattr(row, name, value)
     row.unmet_needs = unmet
-    tick.tasks.set_flag(row, TaskFlag.APPROVED, value=False)
+    tick.tasks.set_flag(row, TaskFlag.APPROVED | TaskFlag.CACHE_HIT | TaskFlag.HAS_NOTE, value=False)
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
     if row.policy.repeats and not is_reader(row):

@@ -151,12 +151,12 @@ class ScheduleEvaluator:
             self._waiting.append(self._batch.save(occurrence))
 
     def _supersede(self, occurrence: ScheduleOccurrenceRow) -> None:
-        by = f"by the occurrence at {format_timestamp(occurrence.logical_time)}"
         for old in (*self._read_waiting(MAX_WAITING_OCCURRENCES), *self._waiting):
-            self._batch.skip(old, OccurrenceSkipReason.SUPERSEDED, by)
+            self._batch.skip(old._replace(superseded_by=occurrence.logical_time), OccurrenceSkipReason.SUPERSEDED)
         self._unread_count, self._waiting = 0, [self._batch.save(occurrence)]
         if self._schedule.overlap == "cancel_running":
             active = self._tick.runs.read_many({*self._active_runs})
+            by = f"by the occurrence at {format_timestamp(occurrence.logical_time)}"
             cancel_superseded_runs(self._tick, [active[run] for run in sorted(active)], by)
 
     def _start_waiting(self) -> datetime | None:

@@ -10,7 +10,7 @@ import pytest
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import DependencyView, MapItemsView, TaskView
 from warrener.core.task_states import TaskState
-from warrener_services.cli.formatting.runs import format_map_progress, print_graph, print_run
+from warrener_services.cli.formatting.runs import format_map_progress, format_task_note, print_graph, print_run
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 TASK = TaskView(
@@ -103,3 +103,9 @@ def test_logs_command_is_not_suggested_for_map_task(
 def test_map_progress_counts_only_succeeded_items_as_done() -> None:
     items = MapItemsView(size=9, counts={"succeeded": 2, "skipped": 3, "upstream_failed": 1, "failed": 1, "ready": 2})
     assert format_map_progress(items) == "2/9 done, 1 failed, 1 upstream failed, 3 skipped"
+
+
+@pytest.mark.parametrize(("fields", "note"), [({}, ""), ({"cache_hit": True}, "text"), ({"has_note": True}, "text")])
+def test_message_of_succeeded_task_is_shown_only_for_cache_hit_or_note(fields: dict[str, bool], note: str) -> None:
+    task = TASK.model_copy(update={"state": TaskState.SUCCEEDED, "message": "text", **fields})
+    assert format_task_note(task) == note
