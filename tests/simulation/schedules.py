@@ -20,13 +20,13 @@ _START = START_TIME + timedelta(seconds=START_S - 1)  # This is a multiple of th
 _NAME, _STEP, _OCCURRENCES = "default/timed", timedelta(seconds=9), 5
 _AFTER_THE_LAST = {"awaits": [{"workflow": "self", "runs": f"SECOND-{_STEP.seconds}", "skipped": "ok"}]}
 _FORBIDDEN_ROWS = {
-    "a logical time has two runs": "runs WHERE origin NOT NULL GROUP BY logical_time HAVING count(*) > 1",
-    "a run has no occurrence": "runs WHERE origin NOT NULL AND id NOT IN (SELECT run FROM occurrences WHERE "
+    "a logical time has two runs": "runs WHERE origin_type NOT NULL GROUP BY logical_time HAVING count(*) > 1",
+    "a run has no occurrence": "runs WHERE origin_type NOT NULL AND id NOT IN (SELECT run FROM occurrences WHERE "
     "run NOT NULL)",
     "an occurrence has lost its run": "occurrences WHERE run NOT NULL AND run NOT IN (SELECT id FROM runs)",
     "an occurrence is still waiting": "occurrences WHERE state = 'waiting'",
-    "a run has not finished": "runs WHERE origin NOT NULL AND finished_at IS NULL",
-    "occurrences are missing": "schedules WHERE (SELECT count(*) FROM occurrences WHERE origin = '') != "
+    "a run has not finished": "runs WHERE origin_type NOT NULL AND finished_at IS NULL",
+    "occurrences are missing": "schedules WHERE (SELECT count(*) FROM occurrences WHERE origin_type = 'schedule') != "
     f"{_OCCURRENCES}",
     "a backfill is not done": "backfills WHERE finished_at IS NULL OR started + existing != total",
     "a schedule refresh is left": "schedule_refreshes",
@@ -34,8 +34,8 @@ _FORBIDDEN_ROWS = {
         JOIN runs awaited ON awaited.logical_time = r.logical_time - {_STEP.seconds}e6
         WHERE t.spec LIKE '%SECOND-%' AND t.attempt > 0 AND awaited.state != 'succeeded'""",
     "a window has failed without a failed run": f"""tasks t JOIN runs r ON r.id = t.run
-        WHERE t.state = 'upstream_failed' AND r.origin NOT NULL AND r.logical_time - {_STEP.seconds}e6 NOT IN
-        (SELECT logical_time FROM runs WHERE origin NOT NULL AND state IN ('failed', 'cancelled'))""",
+        WHERE t.state = 'upstream_failed' AND r.origin_type NOT NULL AND r.logical_time - {_STEP.seconds}e6 NOT IN
+        (SELECT logical_time FROM runs WHERE origin_type NOT NULL AND state IN ('failed', 'cancelled'))""",
 }
 
 

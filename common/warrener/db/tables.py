@@ -170,9 +170,9 @@ Queries must repeat them verbatim, because the planner cannot match a bound para
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
-HOLDS_ORIGIN_SLOT = text("origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
+HOLDS_ORIGIN_SLOT = text("origin_type IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 INHERITS_ORIGIN = text("origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
-IS_QUEUED = text("blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin IS NOT NULL)")
+IS_QUEUED = text("blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL)")
 IS_PENDING = text("deferred IS NOT TRUE")
 IS_GRANT = text("action = 'admit'")
 IS_WAITING = text("state = 'waiting'")

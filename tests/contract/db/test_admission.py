@@ -17,8 +17,11 @@ async def write(store: Store, changes: ChangeSet) -> None:
 
 
 async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store) -> None:
-    ended = {"state": RunState.FAILED, "finished_at": NOW, "origin": ""}
-    waiting, reopening = make_run_row("a", origin="", waits_for="origin"), make_run_row("b", **ended, paused_at=NOW)
+    ended = {"state": RunState.FAILED, "finished_at": NOW, "origin_type": "schedule"}
+    waiting, reopening = (
+        make_run_row("a", origin_type="schedule", waits_for="origin"),
+        make_run_row("b", **ended, paused_at=NOW),
+    )
     granted, finished = make_run_row("c", **ended), make_run_row("d", **ended)
     await write(
         store,

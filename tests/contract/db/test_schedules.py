@@ -14,7 +14,7 @@ from warrener.core.timezones import get_timezone
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
 from warrener.db.rows.runs import WorkflowDefinitionRow
-from warrener.db.rows.schedules import BackfillRow, WorkflowDeploymentRow, new_occurrence
+from warrener.db.rows.schedules import BackfillRow, RunOrigin, WorkflowDeploymentRow, new_occurrence
 
 NAME = "default/w"
 FIRST = WorkflowDeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
@@ -81,15 +81,24 @@ async def test_times_with_runs_include_only_scheduled_and_backfilled_runs(store:
 
 async def test_active_runs_are_listed_oldest_first(store: Store) -> None:
     ids = [new_run_id(time, 1, Random(n)) for n, time in enumerate(TIMES)]
-    await write(store, ChangeSet(runs=RunChanges(new=[make_run_row(run, id=run, origin="b") for run in ids])))
-    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {(NAME, "b"): ids}
+    await write(
+        store,
+        ChangeSet(
+            runs=RunChanges(new=[make_run_row(run, id=run, origin_type="backfill", origin_id="b") for run in ids])
+        ),
+    )
+    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {
+        (NAME, RunOrigin("backfill", "b")): ids
+    }
 
 
 async def test_backfill_tracks_its_runs(store: Store) -> None:
     backfill = BackfillRow(FIRST, "b", TIMES[0], TIMES[2], 1, False, False, "batch", 2, "me", NOW, NOW)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))
-    failed = make_run_row("b", origin="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
-    runs = [make_run_row("a", origin="b"), failed, make_run_row("c")]
+    failed = make_run_row(
+        "b", origin_type="backfill", origin_id="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1]
+    )
+    runs = [make_run_row("a", origin_type="backfill", origin_id="b"), failed, make_run_row("c")]
     occurrences = [
         occurrence._replace(origin_type="backfill", origin="b", run=run.id)
         for occurrence, run in zip(OCCURRENCES, runs[:2], strict=False)
@@ -99,7 +108,9 @@ async def test_backfill_tracks_its_runs(store: Store) -> None:
         store,
         ChangeSet(runs=RunChanges(new=runs), schedules=ScheduleChanges(occurrences=occurrences, backfills=[backfill])),
     )
-    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {(NAME, "b"): [runs[0].id]}
+    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {
+        (NAME, RunOrigin("backfill", "b")): [runs[0].id]
+    }
     assert await store.read(lambda tx: tx.schedules.list_open_backfills([NAME])) == [backfill]
     assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
     await store.transact(lambda tx: tx.retention.delete_rows(tx.retention.find_expired_rows(failed.shard, NOW, 9), NOW))

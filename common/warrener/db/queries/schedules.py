@@ -48,6 +48,7 @@ from warrener.db.rows.schedules import (
     BackfillDesiredState,
     BackfillRow,
     DailyOccurrenceCounts,
+    RunOrigin,
     ScheduleOccurrenceRow,
     ScheduleOccurrenceState,
     ScheduleRow,
@@ -350,17 +351,17 @@ class ScheduleQueries(BaseQueries):
     def _update(self, name: str, **values: Any) -> None:
         self._connection.execute(update(schedules).where(schedules.c.name == name).values(**values))
 
-    def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
+    def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, RunOrigin], Sequence[RunId]]:
         """Return the IDs of these deployed workflows' active runs, oldest first, by workflow and origin.
 
         The origin is the schedule, backfill or trigger that started the run. Manually triggered runs count as the
         schedule's own.
         """
         query, bound = _build_select_active_runs(self._dialect)
-        found: dict[tuple[str, str], list[RunId]] = {}
+        found: dict[tuple[str, RunOrigin], list[RunId]] = {}
         rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
-        for run, project, workflow, origin in sorted(rows, key=lambda row: get_creation_key(row[0])):
-            found.setdefault((build_schedule_name(project, workflow), origin), []).append(run)
+        for run, project, workflow, *origin in sorted(rows, key=lambda row: get_creation_key(row[0])):
+            found.setdefault((build_schedule_name(project, workflow), RunOrigin(*origin)), []).append(run)
         return found
 
     def list_origin_slots(self, names: Collection[str]) -> Sequence[ActiveRunLimitSlot]:
@@ -372,8 +373,8 @@ class ScheduleQueries(BaseQueries):
         query, bound = _build_select_slots(self._dialect)
         rows = self._connection.execute(query, bound.bind(name.partition("/")[::2] for name in names))
         found = [
-            ActiveRunLimitSlot(run, build_schedule_name(project, workflow), *rest)
-            for run, project, workflow, *rest in rows
+            ActiveRunLimitSlot(run, build_schedule_name(project, workflow), RunOrigin(origin_type, origin_id), *rest)
+            for run, project, workflow, origin_type, origin_id, *rest in rows
         ]
         requested = set(names)
         return [slot for slot in found if slot.schedule in requested]
@@ -461,9 +462,10 @@ def _build_select_open_backfills(dialect: str) -> tuple[Select[Any], SqlRowListP
 @lru_cache
 def _build_select_slots(dialect: str) -> tuple[Executable, SqlRowListParameter]:
     active, bound = _build_select_active_runs(dialect)
+    origin = runs.c.origin_type, runs.c.origin_id
     more = runs.c.waits_for, runs.c.queue_priority
     # There are few `admit` commands and few child runs with an origin, so they are read for all workflows.
-    slot = runs.c.id, runs.c.project, func.coalesce(runs.c.origin_workflow, runs.c.workflow), runs.c.origin, *more
+    slot = runs.c.id, runs.c.project, func.coalesce(runs.c.origin_workflow, runs.c.workflow), *origin, *more
     grants = select(*slot, true()).select_from(run_commands.join(runs, runs.c.id == run_commands.c.run)).where(IS_GRANT)
     return union_all(active.add_columns(*more, false()), grants, select(*slot, false()).where(INHERITS_ORIGIN)), bound
 
@@ -472,5 +474,5 @@ def _build_select_slots(dialect: str) -> tuple[Executable, SqlRowListParameter]:
 def _build_select_active_runs(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = SqlRowListParameter(dialect, {"project": Text(), "workflow": Text()})
     named = (runs.c.project == bound.table.c.project) & (runs.c.workflow == bound.table.c.workflow)
-    query = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.origin)
+    query = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.origin_type, runs.c.origin_id)
     return query.select_from(bound.table.join(runs, named)).where(HOLDS_ORIGIN_SLOT, runs.c.parent.is_(None)), bound

@@ -12,7 +12,7 @@ from typing import Literal, NamedTuple
 from warrener.core.ids import DEFAULT_PROJECT, RunId, RunIdempotencyKey, TaskRef
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.site_location import SiteLocation
-from warrener.db.rows.schedules import build_schedule_name
+from warrener.db.rows.schedules import RunOrigin, RunOriginType, build_schedule_name
 
 
 @dataclass(slots=True)
@@ -71,9 +71,8 @@ class RunRow:
     notify_late: bool | None = None
     blocked: bool | None = None
     """True while the run waits for its start time or for admission, false once admitted, and `None` if undecided."""
-    origin: str | None = None
-    """The origin whose limit on active runs applies: an empty string for a schedule, a backfill ID or a trigger name.
-    """
+    origin_type: RunOriginType | None = None
+    origin_id: str | None = None
     deadline_base_at: datetime | None = None
     """The time from which deadlines and start timeouts count, if that is not the time of acceptance.
 
@@ -133,6 +132,15 @@ class RunRow:
     def group_limits(self) -> dict[str, int]:
         """The maximum number of active tasks, by group. The group "" is the whole run, and has its `max_parallel`."""
         return {} if self.groups is None else json.loads(self.groups)
+
+    @property
+    def origin(self) -> RunOrigin | None:
+        """The schedule, backfill or trigger whose limit on active runs applies to this run."""
+        return None if self.origin_type is None else RunOrigin(self.origin_type, self.origin_id)
+
+    @origin.setter
+    def origin(self, origin: RunOrigin | None) -> None:
+        self.origin_type, self.origin_id = origin or (None, None)
 
     @property
     def origin_schedule(self) -> str:

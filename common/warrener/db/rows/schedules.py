@@ -19,12 +19,22 @@ from warrener.core.ids import RunId, RunIdempotencyKey, choose_shard
 from warrener.core.timezones import SECOND, TZ_VERSION
 
 COMPACT_AFTER = timedelta(days=90)
-SCHEDULE_ORIGIN = ""
-"""The `origin` of the occurrences and runs that a schedule creates itself. A schedule has no ID of its own."""
 BACKFILL_CLASS = "batch"
 
 OriginType = Literal["schedule", "backfill", "manual"]
+RunOriginType = Literal["schedule", "backfill", "trigger"]
 BackfillDesiredState = Literal["running", "paused", "cancelled"]
+
+
+class RunOrigin(NamedTuple):
+    """The schedule, backfill or trigger of a deployed workflow whose limit on active runs applies to a run."""
+
+    type: RunOriginType
+    id: str | None = None
+    """The ID of the backfill or the name of the trigger. A workflow has only one schedule, which needs no ID."""
+
+
+SCHEDULE_ORIGIN = RunOrigin("schedule")
 
 
 def build_schedule_name(project: str, workflow: str) -> str:
@@ -94,7 +104,8 @@ class ScheduleOccurrenceRow(NamedTuple):
     """The record of one scheduled time of a workflow: whether it is waiting, started a run, or was skipped.
 
     `offset_s` is the UTC offset of the schedule's time zone, according to version `tz` of the time zone database.
-    `origin` is the ID of the backfill or of the manually triggered run, depending on `origin_type`.
+    `origin` is the ID of the backfill or of the manually triggered run, depending on `origin_type`. It is
+    part of the primary key, and therefore empty instead of null for the schedule's own occurrences.
     """
 
     schedule: str
@@ -126,7 +137,7 @@ def new_occurrence(
     now: datetime,
     *,
     origin_type: OriginType = "schedule",
-    origin: str = SCHEDULE_ORIGIN,
+    origin: str = "",
 ) -> ScheduleOccurrenceRow:
     """Create the record of one scheduled time of a workflow, in the state `waiting`."""
     offset = logical_time.astimezone(zone).utcoffset() or timedelta()
@@ -168,6 +179,11 @@ class BackfillRow:
     only_failed: bool = False
     """Whether only failed logical times are run. If so, `existing` counts all logical times that are skipped."""
 
+    @property
+    def origin(self) -> RunOrigin:
+        """The origin of this backfill's runs."""
+        return RunOrigin("backfill", self.id)
+
 
 class ActiveRunLimitSlot(NamedTuple):
     """A run that counts against the limit on active runs of its schedule, backfill or trigger, or waits to do so.
@@ -177,7 +193,7 @@ class ActiveRunLimitSlot(NamedTuple):
 
     run: RunId
     schedule: str
-    origin: str
+    origin: RunOrigin
     waits_for: str | None
     queue_priority: int | None
     is_granted: bool

@@ -25,7 +25,7 @@ from warrener.core.timezones import get_timezone, parse_datetime
 from warrener.core.validation_messages import ValidationProblem, find_non_json, format_problems
 from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventDeliveryOutcome, EventJournalEntryRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import build_schedule_name
+from warrener.db.rows.schedules import RunOrigin, build_schedule_name
 from warrener.events.datasets import DatasetAnnouncement, announce
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, publish_event
 from warrener.events.topics import format_topic, get_display_name
@@ -315,7 +315,7 @@ class EventConsumerActions:
         finally:
             journal.cost += planner.cost + _RUN_COST
         if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
-            run.origin, run.origin_max, run.waits_for = self._consumer.name, 1, "origin"
+            run.origin, run.origin_max, run.waits_for = RunOrigin("trigger", self._consumer.name), 1, "origin"
         self.runs.append(run)
         self._reads += [
             DatasetReadRow(run.id, entry.version, journal.offset) for entry in entries if entry.version is not None
@@ -334,7 +334,9 @@ class EventConsumerActions:
     @cached_property
     def _unfinished_runs(self) -> Sequence[RunId]:
         name = build_schedule_name(self._consumer.project, self._action["run"])
-        return self._journal.tx.schedules.get_active_runs([name]).get((name, self._consumer.name), ())
+        return self._journal.tx.schedules.get_active_runs([name]).get(
+            (name, RunOrigin("trigger", self._consumer.name)), ()
+        )
 
     @cached_property
     def _deployed(self) -> tuple[str, WorkflowDefinition] | None:

@@ -39,7 +39,7 @@ from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
 from warrener.db.rows.run_commands import REOPENING_ACTIONS, RunAuditEntry, RunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import ScheduleRow
+from warrener.db.rows.schedules import RunOrigin, ScheduleRow
 from warrener.db.rows.tasks import has_active_child_run
 from warrener.events.wait_conditions import (
     DatasetCondition,
@@ -293,8 +293,8 @@ class RunSlotsByOrigin:
 
     def __init__(self, tick: Tick, names: Collection[str]) -> None:
         self._tick = tick
-        self._holders = defaultdict[tuple[str, str], list[RunId]](list)
-        self._waiting = defaultdict[str, dict[str, list[RunId]]](dict)
+        self._holders = defaultdict[tuple[str, RunOrigin], list[RunId]](list)
+        self._waiting = defaultdict[str, dict[RunOrigin, list[RunId]]](dict)
         stored = tick.tx.schedules.list_origin_slots(names)
         granted = {slot.run for slot in stored if slot.is_granted}
         granted |= {new_command.run for new_command in tick.changes.commands.new if new_command.action == "admit"}
@@ -316,11 +316,11 @@ class RunSlotsByOrigin:
             elif waits_for[run_id] == "origin":
                 self._waiting[name].setdefault(origin, []).append(run_id)
 
-    def get_holders(self, schedule: str, origin: str) -> Sequence[RunId]:
+    def get_holders(self, schedule: str, origin: RunOrigin) -> Sequence[RunId]:
         """Return the active runs that count against the run limit of a schedule, backfill or trigger."""
         return self._holders[schedule, origin]
 
-    def has_capacity(self, schedule: str, origin: str, max_active: int | None, runs: int = 1) -> bool:
+    def has_capacity(self, schedule: str, origin: RunOrigin, max_active: int | None, runs: int = 1) -> bool:
         """Return whether a schedule, backfill or trigger may create this many new runs. Waiting runs go first."""
         taken = len(self._holders[schedule, origin]) + len(self._waiting[schedule].get(origin, ()))
         return _has_free_slot(taken + runs - 1, max_active)

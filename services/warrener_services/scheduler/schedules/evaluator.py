@@ -266,7 +266,7 @@ def advance_backfill(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfill:
         backfill.finished_at = now
     if backfill.desired_state != "running":
         return None
-    if not slots.has_capacity(row.name, backfill.id, backfill.parallel):
+    if not slots.has_capacity(row.name, backfill.origin, backfill.parallel):
         return now + RECHECK_INTERVAL
     schedule = load_schedule(backfill.deployed.rule or "")
     times = _list_next_times(batch, backfill, schedule)
@@ -282,7 +282,7 @@ def advance_backfill(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfill:
             backfill.existing += 1
         elif batch.must_wait(backfill.deployed):
             return now
-        elif not slots.has_capacity(row.name, backfill.id, backfill.parallel) or check_quota(
+        elif not slots.has_capacity(row.name, backfill.origin, backfill.parallel) or check_quota(
             batch.tick, backfill.deployed.owner
         ):
             return now + RECHECK_INTERVAL
@@ -297,7 +297,7 @@ def advance_backfill(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfill:
             backfill.started += 1
             row.backfilled_until = max(logical_time, row.backfilled_until or logical_time)
         backfill.cursor = logical_time
-    if len(times) == MAX_PER_SCHEDULE or slots.get_holders(row.name, backfill.id):
+    if len(times) == MAX_PER_SCHEDULE or slots.get_holders(row.name, backfill.origin):
         return now if len(times) == MAX_PER_SCHEDULE else now + RECHECK_INTERVAL
     backfill.finished_at = now
     return None

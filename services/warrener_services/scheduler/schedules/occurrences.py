@@ -15,6 +15,7 @@ from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import (
     BACKFILL_CLASS,
+    SCHEDULE_ORIGIN,
     BackfillRow,
     ScheduleOccurrenceRow,
     ScheduleOccurrenceState,
@@ -150,7 +151,7 @@ class ScheduleOccurrenceBatch:
             run.id = new_run_id(tick.now, run.shard, config.rng)
         # Including the run's ID guarantees that no other run has this key.
         run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"
-        run.origin = occurrence.origin
+        run.origin = SCHEDULE_ORIGIN if backfill is None else backfill.origin
         if backfill is not None:
             run.origin_max, run.when_full = backfill.parallel, None
             run.retry_class = None if backfill.task_class else ""

@@ -25,6 +25,7 @@ from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunFilter, RunRow
+from warrener.db.rows.schedules import SCHEDULE_ORIGIN, RunOrigin
 from warrener_services.gateway import deployments
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_commands, run_revisions, runs, schedules
@@ -118,8 +119,8 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
         rows = [run for run in all_runs() if run.state in ("running", "cancelling") or run.id in working]
         assert max(Counter(run.concurrency for run in rows).values(), default=0) <= key_max
         by_origin = Counter(run.origin for run in rows)
-        assert by_origin[""] <= overlap
-        assert by_origin["fill"] <= parallel
+        assert by_origin[SCHEDULE_ORIGIN] <= overlap
+        assert by_origin[RunOrigin("backfill", "fill")] <= parallel
 
     workflow = {"workflow": "w", "tasks": tasks, "schedule": {"every": "20s", "overlap": overlap}, **top}
     asyncio.run(schedules.deploy(DeployRequest(workflow=workflow, owner="me"), "default", gateway()))
@@ -366,7 +367,7 @@ def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
     cluster.run_for(10)
     imported = [*cluster.first_scheduler.transact(lambda tx: tx.runs.list(RunFilter()))]
     for run in imported:  # Simulate runs imported from the archive of an installation where a schedule started them.
-        run.origin = ""
+        run.origin_type = "schedule"
     cluster.first_scheduler.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=imported))))
 
     for run in imported:
