@@ -3,7 +3,8 @@
 The key is stored in one column, because the index of ready tasks groups them by it. The format is
 `LIMITS@TASK_QUEUE/SITE?FIELDS`, without the parts that are empty. `FIELDS` lists the other fields that differ from
 their defaults, each after a one-letter code. An ordinary job has the key `job`, and an urgent one that needs a licence
-might have `licence@job/west?p9;curgent`.
+might have `licence@job/west?p9;curgent`. `LIMITS` gives `units` and `keep` unless they are the defaults, as in
+`licence,tape*2,writer!task`.
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ from urllib.parse import quote, unquote
 
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitUse
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.scheduling_key import CORRUPT_LIMITS, SchedulingKey
 
 LIMITS_SEPARATOR = "@"
 """A character that occurs in an encoded key only if the key has limits."""
@@ -51,7 +53,7 @@ def encode_scheduling_key(key: SchedulingKey) -> str:
         for code, name in _FIELDS_BY_CODE.items()
         if getattr(key, name) != _DEFAULTS[name]
     )
-    text = f"{key.limits}{LIMITS_SEPARATOR}{key.task_queue}" if key.limits else key.task_queue
+    text = f"{_encode_limits(key.limits)}{LIMITS_SEPARATOR}{key.task_queue}" if key.limits else key.task_queue
     return text + (f"/{key.site}" if key.site else "") + (f"?{fields}" if fields else "")
 
 
@@ -66,13 +68,32 @@ def decode_scheduling_key(text: str) -> SchedulingKey:
     limits, _, rest = text.rpartition(LIMITS_SEPARATOR)
     queue_and_site, _, fields = rest.partition("?")
     task_queue, _, site = queue_and_site.partition("/")
-    planned = SchedulingKey(TaskQueue(task_queue), limits, site)
+    planned = SchedulingKey(TaskQueue(task_queue), _decode_limits(limits), site)
     try:
         encoded = {_FIELDS_BY_CODE[part[0]]: part[1:] for part in fields.split(";") if part}
         key = planned._replace(**{name: _decode_value(name, value) for name, value in encoded.items()})
     except (KeyError, TypeError, ValueError):
         key = planned
     return key if encode_scheduling_key(key) == text else planned._replace(corrupt_text=text)
+
+
+def _encode_limits(uses: tuple[LimitUse, ...]) -> str:
+    return ",".join(
+        name + (f"*{units}" if units != 1 else "") + (f"!{keep}" if keep != KEEP_FOR_ATTEMPT else "")
+        for name, units, keep in uses
+    )
+
+
+def _decode_limits(text: str) -> tuple[LimitUse, ...]:
+    uses = []
+    for part in filter(None, text.split(",")):
+        amount, _, keep = part.partition("!")
+        name, _, units = amount.partition("*")
+        try:
+            uses.append(LimitUse(name, int(units or 1), keep or KEEP_FOR_ATTEMPT))
+        except ValueError:
+            return CORRUPT_LIMITS
+    return tuple(uses)
 
 
 def _encode_value(value: object) -> str:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
@@ -116,22 +115,6 @@ class LimitShare(NamedTuple):
 
     size: int
     cap: int
-
-
-def format_limit_uses(uses: Iterable[LimitUse]) -> str:
-    """Serialize a task's limits to one string, such as `licence,tape*2,writer!task`."""
-    return ",".join(
-        name + f"*{units}" * (units != 1) + f"!{keep}" * (keep != KEEP_FOR_ATTEMPT)
-        for name, units, keep in sorted(uses)
-    )
-
-
-@lru_cache(maxsize=4096)
-def parse_limit_uses(text: str) -> tuple[LimitUse, ...]:
-    """Parse the output of `format_limit_uses`."""
-    split_parts = (part.partition("!") for part in text.split(",") if part)
-    parts = ((*use.partition("*"), keep) for use, _, keep in split_parts)
-    return tuple(LimitUse(name, int(units or 1), keep or KEEP_FOR_ATTEMPT) for name, _, units, keep in parts)
 
 
 def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:

@@ -11,8 +11,12 @@ from typing import NamedTuple
 
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
+from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
+
+CORRUPT_LIMITS = (LimitUse("(corrupt)", 1),)
+"""Replaces stored limits that cannot be decoded. No limit has this name, so the task cannot start."""
 
 
 class SchedulingKey(NamedTuple):
@@ -24,8 +28,8 @@ class SchedulingKey(NamedTuple):
     """
 
     task_queue: TaskQueue
-    limits: str = ""
-    """The limits that apply to the task, as `format_limit_uses` writes them."""
+    limits: tuple[LimitUse, ...] = ()
+    """The limits that apply to the task, sorted by name."""
     site: str = ""
     """The site that the task itself requires."""
     priority: int = DEFAULT_PRIORITY

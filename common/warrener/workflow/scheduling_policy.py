@@ -34,7 +34,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import ShortForm, ShortFormModel
 from warrener.messages.base import NameText
-from warrener.scheduling.limits import MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, merge_limit_uses, parse_limit_uses
+from warrener.scheduling.limits import MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, merge_limit_uses
 from warrener.scheduling.ordering import DEFAULT_SHARE_KEY
 from warrener.scheduling.retries import Duration, PositiveDuration, RetryPolicy
 from warrener.scheduling.task_policy import QueueOrder
@@ -400,7 +400,7 @@ def _get_class_overrides(
         [] if scheduling_policy.get_quota(run.owner).max_running is None else [LimitUse(QUOTA_PREFIX + run.owner, 1)]
     )
     # A task that uses one of the limits of its class may take more units or hold them longer, but never less.
-    uses = [*parse_limit_uses(task.scheduling_key.limits), *(limit.to_use() for limit in fields.limits), *quota]
+    uses = [*task.scheduling_key.limits, *(limit.to_use() for limit in fields.limits), *quota]
     key = add_limits(task.scheduling_key, merge_limit_uses(uses))
     return {"scheduling_key": key, "priority": priority, "policy": policy}
 

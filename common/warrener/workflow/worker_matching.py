@@ -16,7 +16,6 @@ from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerRow
-from warrener.scheduling.limits import parse_limit_uses
 from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, explain_mismatch
 from warrener.scheduling.placement.resources import MIB, ResourceVector, get_required_resources
 from warrener.scheduling.task_policy import TaskPolicy
@@ -112,7 +111,7 @@ def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
     return [
         *(("workflow", name) for name in list_enclosing_workflows(row)),
         ("class", row.policy.task_class), ("kind", row.kind),
-        ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in parse_limit_uses(row.limits)),
+        ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in row.limits),
     ]  # fmt: skip
 
 

@@ -9,7 +9,7 @@ from warrener.client.sync_client import Client
 from warrener.core.errors import UnavailableError, WarrenerError
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem
-from warrener.scheduling.limits import check_limit_uses, parse_limit_uses
+from warrener.scheduling.limits import check_limit_uses
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.spec.task import get_limit_family
 from warrener.workflow.targets_config import parse_targets_config, validate_jobs
@@ -44,7 +44,7 @@ def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, 
     """Yield a problem for each limit that a task uses but that has not been defined."""
     for task in definition.task_templates:
         families = [use._replace(name=get_limit_family(use.name)) for use in task.templated_limits]
-        for message in check_limit_uses([*parse_limit_uses(task.scheduling_key.limits), *families], bounds):
+        for message in check_limit_uses([*task.scheduling_key.limits, *families], bounds):
             yield ValidationProblem(("tasks", task.name, "limits"), message)
 
 

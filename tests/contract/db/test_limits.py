@@ -18,7 +18,7 @@ from warrener.db.rows.limits import (
     TaskUsingLimit,
     TokenBucketRow,
 )
-from warrener.scheduling.limits import LimitAllocation
+from warrener.scheduling.limits import LimitAllocation, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
 
@@ -33,7 +33,7 @@ async def test_limit_replaces_previous_one(store: Store) -> None:
 
 
 async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
-    key = SchedulingKey("job", "licence,tape*2")
+    key = SchedulingKey("job", (LimitUse("licence", 1), LimitUse("tape", 2)))
     rows = [
         make_task_row(RUN, 0, scheduling_key=key, state=TaskState.RUNNING, dispatched_at=NOW),
         make_task_row(RUN, 1, scheduling_key=key),
@@ -41,7 +41,7 @@ async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
         make_task_row(RUN, 3),
     ]
     await insert_tasks(store, *rows)
-    assert (rows[0].task_queue, rows[0].limits) == ("job", "licence,tape*2")
+    assert (rows[0].task_queue, rows[0].limits) == ("job", key.limits)
     assert await store.read(lambda tx: tx.limits.count_limited_tasks()) == [
         LimitedTaskCount(key, True, 1),
         LimitedTaskCount(key, False, 1),
@@ -55,7 +55,7 @@ async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
         TaskUsingLimit(RUN, "t1", NOW)
     ]
     loaded = await store.read(lambda tx: tx.tasks.list_in_flight([1]))
-    assert [(row.task_queue, row.limits) for row in loaded] == [("job", "licence,tape*2")]
+    assert [(row.task_queue, row.limits) for row in loaded] == [("job", key.limits)]
 
 
 async def test_allocations_are_stored_per_scheduler(store: Store) -> None:

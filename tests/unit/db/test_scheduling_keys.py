@@ -7,8 +7,9 @@ import pytest
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
+from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.scheduling_key import CORRUPT_LIMITS, SchedulingKey
 
 JOB = SchedulingKey(TaskQueue("job"))
 
@@ -18,7 +19,7 @@ def test_ordinary_key_is_stored_as_its_task_queue() -> None:
 
 
 @pytest.mark.parametrize(
-    "name", [name for name in SchedulingKey._field_defaults if name not in ("corrupt_text", "run_location")]
+    "name", [name for name in SchedulingKey._field_defaults if name not in ("corrupt_text", "run_location", "limits")]
 )
 def test_every_field_survives_a_round_trip(name: str) -> None:
     value = {str: "x", int: 2, bool: True, ResourceVector: ResourceVector(4, 0, 0, 1)}[type(getattr(JOB, name))]
@@ -34,7 +35,7 @@ def test_run_location_survives_a_round_trip(location: SiteLocation) -> None:
 
 @pytest.mark.parametrize("owner", ["ada@example.org", "a;p9", "a%40b", "a?b/c"])
 def test_separators_in_an_owner_do_not_change_other_fields(owner: str) -> None:
-    key = JOB._replace(limits="licence", site="west", owner=owner)
+    key = JOB._replace(limits=(LimitUse("licence", 1),), site="west", owner=owner)
     assert decode_scheduling_key(encode_scheduling_key(key)) == key
 
 
@@ -43,3 +44,15 @@ def test_corrupt_key_keeps_its_task_queue_and_its_stored_form(text: str) -> None
     key = decode_scheduling_key(text)
     assert key.planned == JOB
     assert encode_scheduling_key(key) == text
+
+
+def test_limits_survive_a_round_trip() -> None:
+    key = JOB._replace(limits=(LimitUse("licence", 1), LimitUse("tape", 2), LimitUse("writer", 3, "task")))
+    assert encode_scheduling_key(key) == "licence,tape*2,writer*3!task@job"
+    assert decode_scheduling_key(encode_scheduling_key(key)) == key
+
+
+def test_corrupt_limits_are_not_dropped() -> None:
+    key = decode_scheduling_key("tape*x@job")
+    assert key.planned.limits == CORRUPT_LIMITS
+    assert encode_scheduling_key(key) == "tape*x@job"

@@ -13,9 +13,7 @@ from warrener.scheduling.limits import (
     LimitUse,
     check_limit_uses,
     compute_limit_share,
-    format_limit_uses,
     get_limit_maximum,
-    parse_limit_uses,
     parse_rate,
 )
 
@@ -58,13 +56,6 @@ def test_every_scheduler_whose_task_fits_repeatedly_gets_turn(maximum: int, weig
             turns[n] += caps[n] >= weight
         assert sum(allocation.size for allocation in allocations) <= maximum
     assert all(turns[n] > 5 for n in eligible), turns
-
-
-def test_limit_uses_round_trip_through_one_string() -> None:
-    uses = (LimitUse("licence", 1), LimitUse("tape", 2))
-    assert format_limit_uses(reversed(uses)) == "licence,tape*2"
-    assert parse_limit_uses("licence,tape*2") == uses
-    assert parse_limit_uses("") == ()
 
 
 def test_longest_matching_wildcard_applies_to_name_without_own_limit() -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.scheduler_harness import job
 from warrener.core.errors import InvalidWorkflowError
+from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunAttributes, TaskPlan
@@ -40,11 +41,13 @@ def test_class_fills_only_unset_fields() -> None:
     usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "start_timeout": 5})
     assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
     assert (own.priority, own.policy.retry.count, own.policy.start_timeout_s) == (4, 0, 5)
-    assert planned({"class": "io", "limits": "tape"}).scheduling_key == SchedulingKey("job", "disk*2,tape")
+    assert planned({"class": "io", "limits": "tape"}).scheduling_key == SchedulingKey(
+        "job", (LimitUse("disk", 2), LimitUse("tape", 1))
+    )
 
 
 def test_task_cannot_bypass_restrictions_of_its_class() -> None:
-    assert planned({"class": "io", "limits": "disk"}).scheduling_key == SchedulingKey("job", "disk*2")
+    assert planned({"class": "io", "limits": "disk"}).scheduling_key == SchedulingKey("job", (LimitUse("disk", 2),))
     with pytest.raises(InvalidWorkflowError, match="exceeds the maximum priority of the class batch: 6"):
         planned({"class": "batch", "priority": 9})
     file = parse_scheduling_policy({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})

@@ -7,6 +7,7 @@ import pytest
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.task_queues import get_queue_target
+from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunAttributes
@@ -34,7 +35,7 @@ def test_job_goes_to_task_queue_of_owners_account_on_its_target():
     ]
     assert keys == [
         SchedulingKey("job.hpc--ada42"),
-        SchedulingKey("job.hpc--chem", "licence"),
+        SchedulingKey("job.hpc--chem", (LimitUse("licence", 1),)),
         SchedulingKey("job.plain"),
     ]
     assert [get_queue_target(key.task_queue) for key in keys] == ["hpc", "hpc", "plain"]

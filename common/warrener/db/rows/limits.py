@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.core.task_queues import TaskQueue
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, StartRateLimit, get_limit_maximum, parse_limit_uses
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, StartRateLimit, get_limit_maximum
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 
@@ -103,7 +103,7 @@ def compute_limit_usage(
     """Return the units of each limit that are used by in-flight attempts or retained by tasks."""
     used: Counter[str] = Counter()
     for count in in_flight:
-        for name, units, keep in parse_limit_uses(count.key.limits):
+        for name, units, keep in count.key.limits:
             if keep == KEEP_FOR_ATTEMPT:
                 used[name] += units * count.tasks
     for limit in retained:

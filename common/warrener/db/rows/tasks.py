@@ -22,6 +22,7 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
+from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import TaskSortKey, TaskUrgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -94,8 +95,8 @@ class TaskRow:
         return self.scheduling_key.task_queue
 
     @property
-    def limits(self) -> str:
-        """The limits that apply to the task, for `parse_limit_uses`."""
+    def limits(self) -> tuple[LimitUse, ...]:
+        """The limits that apply to the task."""
         return self.scheduling_key.limits
 
     @property

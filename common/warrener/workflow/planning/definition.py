@@ -29,7 +29,7 @@ from warrener.core.validation_messages import (
     format_problems,
     sort_problems,
 )
-from warrener.scheduling.limits import LimitUse, parse_limit_uses
+from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
 from warrener.workflow.planning.file_conflicts import find_file_conflicts
@@ -374,7 +374,7 @@ def _validate_schedule_and_trigger(
 
 
 def _collect_limits(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> frozenset[LimitUse]:
-    own = {use for key in {task.plan.scheduling_key for task in tasks} for use in parse_limit_uses(key.limits)}
+    own = {use for key in {task.plan.scheduling_key for task in tasks} for use in key.limits}
     own.update(use._replace(name=get_limit_family(use.name)) for task in tasks for use in task.plan.templated_limits)
     return frozenset(own).union(*(child.limits for child in children.values()))
 

@@ -18,7 +18,7 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value, format_problems
-from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse, format_limit_uses, parse_limit_uses
+from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import (
@@ -388,8 +388,8 @@ _MAX_CONCURRENCY_KEY_LENGTH = 200
 
 def add_limits(key: SchedulingKey, extra: Iterable[LimitUse]) -> SchedulingKey:
     """Return a copy of a task's scheduling key with more concurrency limits, which replace those of the same name."""
-    uses = {use.name: use for use in (*parse_limit_uses(key.limits), *extra)}
-    return key._replace(limits=format_limit_uses(uses.values()))
+    uses = {use.name: use for use in (*key.limits, *extra)}
+    return key._replace(limits=tuple(sorted(uses.values())))
 
 
 def resolve_limits(

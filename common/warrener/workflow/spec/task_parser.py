@@ -29,7 +29,7 @@ from warrener.core.validation_messages import (
     suggest_name,
 )
 from warrener.scheduling.joins import ON_EACH, JoinMode
-from warrener.scheduling.limits import format_limit_uses, merge_limit_uses
+from warrener.scheduling.limits import merge_limit_uses
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
@@ -334,7 +334,7 @@ class TaskParser:
         limits = merge_limit_uses(limit.to_use() for limit in (*self.inherited.limits, *task.limits))
         scheduling_key = SchedulingKey(
             _get_task_queue(kind, spec),
-            format_limit_uses(use for use in limits if TEMPLATE_OPEN not in use.name),
+            tuple(sorted(use for use in limits if TEMPLATE_OPEN not in use.name)),
             task.site,
         )
         is_finally = name in self.finally_tasks

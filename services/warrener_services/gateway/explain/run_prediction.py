@@ -17,7 +17,7 @@ from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.runs import RunRow
 from warrener.scheduling.critical_paths import build_successor_lists, compute_upward_ranks
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, parse_limit_uses
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
@@ -144,7 +144,7 @@ def _compute_spans(
         bounds = [for_each.get("max_parallel"), *map(definition.groups.get, task.policy.groups)]
         if task.kind not in WORKERLESS_KINDS:
             bounds.append(slots(task.scheduling_key.task_queue) // task.slots)
-        for name, units, _ in parse_limit_uses(task.scheduling_key.limits):
+        for name, units, _ in task.scheduling_key.limits:
             bounds.append((row.maximum or 0) // units if (row := find_limit_entry(name, limits)) is not None else None)
         size = _count_items(plan, task)
         waves = math.ceil(size / min(filter(None, bounds), default=size or 1))
@@ -179,7 +179,7 @@ def _count_slots(explainer: PlacementExplainer, task_queue: TaskQueue) -> int:
 def _format_limits(task: TaskPlan) -> str:
     return ", ".join(
         f"{units} of " * (units > 1) + name + f" (held for the whole {keep})" * (keep != KEEP_FOR_ATTEMPT)
-        for name, units, keep in parse_limit_uses(task.scheduling_key.limits)
+        for name, units, keep in task.scheduling_key.limits
     )
 
 
@@ -222,7 +222,7 @@ def _list_lower_bounds(
     for task in plan.tasks:
         items = _count_items(plan, task)
         work[task.scheduling_key.task_queue] += items * task.slots * durations_s[task.n]
-        for name, units, _ in parse_limit_uses(task.scheduling_key.limits):
+        for name, units, _ in task.scheduling_key.limits:
             taken[name] += items * units * durations_s[task.n]
             starts[name] += items
     for task_queue, slot_s in work.items():
@@ -242,7 +242,7 @@ def _list_blockers(
     explainer: PlacementExplainer, task: TaskPlan, run: RunRow, limits: Mapping[str, LimitView]
 ) -> Iterator[str]:
     """Yield the reasons, other than a lack of workers, why a task could not start now."""
-    uses = parse_limit_uses(task.scheduling_key.limits)
+    uses = task.scheduling_key.limits
     names = {"workflow": run.workflow, "class": task.policy.task_class, "kind": task.kind, "owner": run.owner}
     if paused := explainer.describe_pause(
         [*names.items(), ("project", run.project), *(("limit", use.name) for use in uses)]

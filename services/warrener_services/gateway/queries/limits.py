@@ -12,7 +12,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import TaskUsingLimit, compute_limit_usage
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum, parse_limit_uses
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum
 
 _MAX_LISTED_TASKS = 20
 """The maximum number of holding or waiting tasks that are listed for a limit."""
@@ -28,7 +28,7 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
         used[hold.name] += hold.units
     waiting, oversized = Counter[str](), Counter[str]()
     for item in demand:
-        for name, units, _ in () if item.in_flight else parse_limit_uses(item.key.limits):
+        for name, units, _ in () if item.in_flight else item.key.limits:
             waiting[name] += item.tasks
             oversized[name] += item.tasks * (units > (get_limit_maximum(name, bounds) or 0))
     found = []
@@ -52,10 +52,7 @@ def get_limits_for_tasks(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str,
 def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     """Extend a limit's view with the tasks that hold it and the first tasks that are waiting for it."""
     uses = {
-        item.key: use
-        for item in tx.limits.count_limited_tasks()
-        for use in parse_limit_uses(item.key.limits)
-        if use.name == view.name
+        item.key: use for item in tx.limits.count_limited_tasks() for use in item.key.limits if use.name == view.name
     }
     retained = [item for item in tx.limits.list_retained() if item.name == view.name][:_MAX_LISTED_TASKS]
     names = {ref: row.name for ref, row in tx.tasks.load([TaskRef(item.run, item.n) for item in retained]).items()}
@@ -89,13 +86,13 @@ def list_hold_views(tx: Transaction, name: str) -> list[LimitHoldView]:
 
 def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
     """Describe the rate limits that apply to a task. Return an empty string if there are none."""
-    known = (views[use.name] for use in parse_limit_uses(task.limits) if use.name in views)
+    known = (views[use.name] for use in task.limits if use.name in views)
     return " and ".join(f"its limit {item.name} restricts task starts to {item.rate}" for item in known if item.rate)
 
 
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
     """Describe the first named limit that has too few free units for a task, or return `None` if there is none."""
-    for name, units, keep in parse_limit_uses(task.limits):
+    for name, units, keep in task.limits:
         if keep != KEEP_FOR_ATTEMPT and task.scheduling_key.retained_limits:
             continue  # The task already holds this limit.
         view = views.get(name)

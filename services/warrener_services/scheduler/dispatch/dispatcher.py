@@ -414,7 +414,7 @@ class _QueueDispatcher:
                 ready_queue.key
                 if failure.is_task_specific
                 else (
-                    scheduling_key._replace(limits="", site="", owner="", project=""),
+                    scheduling_key._replace(limits=(), site="", owner="", project=""),
                     candidate.location,
                     candidate.dedication_keys,
                 )

@@ -19,7 +19,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.events.wait_conditions import CacheCondition, Condition, dump_conditions
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, parse_limit_uses
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, LastAwaitRecord
 from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec, resolve_spec
 from warrener.workflow.templates.filters import TemplateOutputBudget
@@ -198,7 +198,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
 
 def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) -> str:
     """Return a digest of everything that can block a ready task. Tasks with equal digests are blocked equally."""
-    if any(use.keep != KEEP_FOR_ATTEMPT for use in parse_limit_uses(row.limits)):
+    if any(use.keep != KEEP_FOR_ATTEMPT for use in row.limits):
         # The task may already hold the limit that others are waiting for, so it is unlike any other.
         return format_task_key(row.ref)
     run, policy = list_run_ancestry(tick, row.run)[0], row.policy

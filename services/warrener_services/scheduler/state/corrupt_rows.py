@@ -20,7 +20,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.limits import parse_limit_uses
+from warrener.scheduling.scheduling_key import CORRUPT_LIMITS
 from warrener.workflow.spec.placement import validate_stored_policy
 
 log = structlog.get_logger(__name__)
@@ -83,7 +83,8 @@ def find_row_fault(row: TaskRow) -> str | None:
             return "its task spec is not a JSON object"
         if max(map(len, (row.name, row.workflow, row.task_queue))) > MAX_SHORT_STRING_LENGTH:
             return "it has a name that is too long for a message"
-        parse_limit_uses(row.limits)
+        if row.limits == CORRUPT_LIMITS:
+            return "its limits cannot be decoded"
         if row.state in LEASED_STATES and (row.worker is None or row.instance_id is None):
             return "it is running but has no worker"
     except (ValueError, TypeError) as error:

@@ -23,7 +23,6 @@ from warrener.scheduling.limits import (
     StartRateLimit,
     find_limit_entry,
     get_limit_maximum,
-    parse_limit_uses,
 )
 from warrener.scheduling.placement.resources import ONE_SLOT
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -150,9 +149,9 @@ class LimitAllocations:
         self.relaxed_conditions.extend((BLOCKED_BY_RATE, name) for name, entry in drawn.items() if entry.remaining)
         return any(entry.remaining for entry in drawn.values())
 
-    def count(self, limits: str, attempts: int) -> None:
+    def count(self, limits: Sequence[LimitUse], attempts: int) -> None:
         """Add the concurrency limit units that `attempts` attempts use to the totals. A negative number subtracts."""
-        for name, units, keep in parse_limit_uses(limits):
+        for name, units, keep in limits:
             if keep == KEEP_FOR_ATTEMPT:
                 self._add_usage(name, units * attempts)
 
@@ -179,7 +178,7 @@ class LimitAllocations:
 
     def list_needed(self, row: TaskRow) -> Sequence[LimitUse]:
         """Return the limits that a task needs to start, except those that it still holds from an earlier attempt."""
-        uses = parse_limit_uses(row.limits)
+        uses = row.limits
         if not self.retained:
             return uses
         return [use for use in uses if use.keep == KEEP_FOR_ATTEMPT or use.name not in self.retained.get(row.ref, ())]
@@ -237,7 +236,7 @@ class LimitAllocations:
         for name in self._list_rate_limits(row):
             self.tokens.get(name, DrawnRateTokens(0, now, now)).remaining -= 1
         self.demands.pop(ready_queue, None)
-        for name, _, _ in parse_limit_uses(row.limits) if self.demands or self.overdue else ():
+        for name, _, _ in row.limits if self.demands or self.overdue else ():
             self.last_acquired_at[name] = now
             if name in self.overdue and self.overdue[name].ready_queue == ready_queue:
                 del self.overdue[name]
@@ -284,18 +283,18 @@ class LimitAllocations:
             for name, units, _ in demand.uses
         )
 
-    def are_strict(self, limits: str) -> bool:
+    def are_strict(self, limits: Sequence[LimitUse]) -> bool:
         """Return whether any of these limits must never be exceeded, even by an attempt that was just requeued."""
         return any(
             get_limit_maximum(name, self.maximums) != MAX_LIMIT_VALUE and not name.startswith(QUOTA_PREFIX)
-            for name, _, _ in parse_limit_uses(limits)
+            for name, _, _ in limits
         )
 
-    def count_startable(self, limits: str) -> int:
+    def count_startable(self, limits: Sequence[LimitUse]) -> int:
         """Return how many more tasks with these limits could start if no other scheduler used the limits."""
-        uses = parse_limit_uses(limits)
         remaining = (
-            max(0, (get_limit_maximum(name, self.maximums) or 0) - self.used[name]) // units for name, units, _ in uses
+            max(0, (get_limit_maximum(name, self.maximums) or 0) - self.used[name]) // units
+            for name, units, _ in limits
         )
         return min(remaining, default=MAX_LIMIT_VALUE)
 
@@ -332,11 +331,7 @@ class LimitAllocations:
         return wanted
 
     def _list_rate_limits(self, row: TaskRow) -> list[str]:
-        return (
-            [use.name for use in parse_limit_uses(row.limits) if find_limit_entry(use.name, self.rates)]
-            if self.rates
-            else []
-        )
+        return [use.name for use in row.limits if find_limit_entry(use.name, self.rates)] if self.rates else []
 
     def _add_usage(self, name: str, units: int) -> None:
         self.used[name] += units

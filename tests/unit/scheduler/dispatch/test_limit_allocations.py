@@ -22,12 +22,9 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
-from warrener.scheduling.limits import LimitAllocation, parse_limit_uses
+from warrener.scheduling.limits import LimitAllocation, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener_services.scheduler.loop.limit_allocator import (
-    inherit_allocations,
-    rebalance_allocations,
-)
+from warrener_services.scheduler.loop.limit_allocator import inherit_allocations, rebalance_allocations
 from warrener_services.scheduler.state.limits import LimitAllocations
 
 LIMIT_SIZE = 5
@@ -76,14 +73,14 @@ class SharedLimitModel:
                 one.pending_request = None
                 one.limits.demands.clear()
                 if one.epochs:
-                    row = make_task_row(RUN, scheduling_key=SchedulingKey(TaskQueue("job"), "tape"))
+                    row = make_task_row(RUN, scheduling_key=SchedulingKey(TaskQueue("job"), (LimitUse("tape", 1),)))
                     one.limits.record_demand(row, row.scheduling_key, 3, ("limit", "tape"), NOW)
                 self._rebalance(one)
         return sum(scheduler.limits.caps.get("tape", 0) for scheduler in self._schedulers if scheduler.epochs)
 
     def in_flight(self) -> int:
         counts = run_sync(self._store.read(lambda tx: tx.limits.count_in_flight(range(SHARDS))))
-        return sum(use.units * count.tasks for count in counts for use in parse_limit_uses(count.key.limits))
+        return sum(use.units * count.tasks for count in counts for use in count.key.limits)
 
     def _acquire_shards(self, one: Scheduler, *, everything: bool = False) -> None:
         """Take over shards as if their leader had stopped responding, and usually load their tasks."""
@@ -113,11 +110,11 @@ class SharedLimitModel:
         run_sync(self._store.transact(load))
 
     def _dispatch(self, one: Scheduler) -> None:
-        token = self._rng.choice(("tape", "tape*2"))
+        use = LimitUse("tape", self._rng.choice((1, 2)))
         run = RunId(f"{next(self._numbers):016}")
         shard = self._rng.choice(list(one.epochs) or [0])
         row = make_task_row(
-            run, 0, shard=shard, scheduling_key=SchedulingKey(TaskQueue("job"), token), state=TaskState.RUNNING
+            run, 0, shard=shard, scheduling_key=SchedulingKey(TaskQueue("job"), (use,)), state=TaskState.RUNNING
         )
         if not one.epochs or one.limits.find_blocking_condition(row, row.scheduling_key, NOW):
             one.limits.record_demand(row, row.scheduling_key, 1, ("limit", "tape"), NOW)

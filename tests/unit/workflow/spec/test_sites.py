@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.core.validation_messages import ValidationProblem
+from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.spec.workflow import parse_workflow_spec
 
@@ -24,7 +25,7 @@ def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
     written = parse_workflow_spec({"workflow": "w", "tasks": tasks}, [])
     assert written is not None
     assert [task.scheduling_key for task in written.tasks] == [
-        SchedulingKey("job", "l", "east"),
+        SchedulingKey("job", (LimitUse("l", 1),), "east"),
         SchedulingKey("job", site="west"),
         SchedulingKey("stage", site="east"),
         SchedulingKey("job.hpc"),
