@@ -300,8 +300,7 @@ packages = Table(
     metadata,
     Column("digest", Text, primary_key=True),
     Column("key", Text, nullable=False),
-    # The chunk digests in order, separated by spaces. Empty until the upload is complete.
-    Column("chunks", Text, nullable=False),
+    Column("chunks", Text),  # The chunk digests in order, as a JSON array. NULL until the upload is complete.
     Column("offered_at", TimestampColumnType, nullable=False),
 )
 

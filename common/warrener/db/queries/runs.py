@@ -416,7 +416,7 @@ class CodePackageQueries(BaseQueries):
 
     def register(self, digest: str, key: str, now: datetime) -> None:
         """Record that a client is uploading a code package. An existing package keeps its key for signing URLs."""
-        new = build_insert(packages, self._dialect).values(digest=digest, key=key, chunks="", offered_at=now)
+        new = build_insert(packages, self._dialect).values(digest=digest, key=key, offered_at=now)
         self._connection.execute(new.on_conflict_do_update(index_elements=["digest"], set_={"offered_at": now}))
 
     def add_chunk(self, package: str, content: bytes) -> None:
@@ -434,14 +434,14 @@ class CodePackageQueries(BaseQueries):
         return self._connection.scalar(query)
 
     def mark_complete(self, digest: str, chunks: Sequence[str]) -> None:
-        unfinished = update(packages).where(packages.c.digest == digest, packages.c.chunks == "")
-        self._connection.execute(unfinished.values(chunks=" ".join(chunks)))
+        unfinished = update(packages).where(packages.c.digest == digest, packages.c.chunks.is_(None))
+        self._connection.execute(unfinished.values(chunks=json.dumps(list(chunks))))
 
     def get_complete(self, digest: str) -> CodePackageRow | None:
         row = self._connection.execute(
-            select(packages).where(packages.c.digest == digest, packages.c.chunks != "")
+            select(packages).where(packages.c.digest == digest, packages.c.chunks.is_not(None))
         ).first()
-        return None if row is None else CodePackageRow(digest, row.key, row.chunks.split())
+        return None if row is None else CodePackageRow(digest, row.key, json.loads(row.chunks))
 
     def delete_unused(self, before: datetime) -> int:
         """Delete one package that no definition uses and that was last offered before the given time.
