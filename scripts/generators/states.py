@@ -18,7 +18,7 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
-from warrener.scheduling.joins import EDGE_VERDICTS, JOIN_RULES, ON_CASE, DependencyVerdict, JoinDecision
+from warrener.scheduling.joins import EDGE_VERDICTS, JOIN_RULES, DependencyVerdict, JoinDecision
 
 FILE = "states.md"
 S = TypeVar("S", bound=StrEnum)
@@ -59,7 +59,7 @@ def render_edges() -> str:
     lines = ["| condition | satisfied | void | broken |", "|---|---|---|---|"]
     for condition, ends in EDGE_VERDICTS.items():
         named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in DependencyVerdict]
-        if condition == ON_CASE:
+        if condition == "case":
             named[0], named[1] = ["the switch chose this case"], ["it chose another case", *named[1]]
         lines.append(f"| `{condition}` | {' | '.join(', '.join(some) for some in named)} |")
     return "\n".join(lines)

@@ -231,7 +231,8 @@ class InvariantChecker:
 
     def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
         """Load the dependencies of a run. A revision of its dependencies does not affect a task that has started."""
-        query = "SELECT upstream, n, condition FROM needs WHERE run = ?"
+        cases = "coalesce(':' || (SELECT group_concat(value) FROM json_each(cases)), '')"  # The reference's notation.
+        query = f"SELECT upstream, n, condition || {cases} FROM needs WHERE run = ?"
         needs = self._database.connection.execute(query, (run,)).fetchall()
         if run in self._needs:
             self._revised_after_start[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}

@@ -188,8 +188,11 @@ class DependencyView(ResponseModel):
     condition: LongString = Field(
         default="succeeded",
         description="The condition under which the task runs: `succeeded`, `failed`, `done`, `skipped`, or "
-        "`case:many,few`. `each` is an item-by-item dependency between maps. "
+        "`case`. `each` is an item-by-item dependency between maps. "
         "`started` and `finished` are the conditions of cleanup tasks.",
+    )
+    cases: ResponseList[LongString] = Field(
+        default=[], description="If the condition is `case`, the cases of which the switch must choose one."
     )
 
 

@@ -34,7 +34,7 @@ from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT, get_run_shard
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate
+from warrener.db.rows.tasks import ConditionalTaskUpdate, DependencyEdge
 from warrener.db.scheduling_keys import encode_scheduling_key
 from warrener.db.tables import (
     MessageHeadersColumnType,
@@ -329,6 +329,13 @@ def _build_task_update(change: ConditionalTaskUpdate) -> tuple[Any, ...]:
     )
 
 
+def _get_edge_values(edge: DependencyEdge) -> tuple[Any, ...]:
+    run, upstream, n, condition = edge
+    if condition is None:
+        return run, upstream, n, None, None
+    return run, upstream, n, condition.on, json.dumps(condition.cases) if condition.cases else None
+
+
 _TASK_EDITS = (
     _TableWriteSpec(
         "tasks.new",
@@ -345,7 +352,7 @@ _TASK_EDITS = (
             ("parent",),
         ),
     ),
-    _build_insert_edit("tasks.new_needs", needs, tuple, sparse=(("condition",),)),
+    _build_insert_edit("tasks.new_needs", needs, _get_edge_values, sparse=(("condition", "cases"),)),
     _TableWriteSpec(
         "tasks.updated",
         "update",
@@ -366,7 +373,7 @@ _TASK_EDITS = (
         ),
     ),
     _TableWriteSpec("tasks.removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
-    _build_insert_edit("tasks.revised_needs", needs, tuple, upsert=True),
+    _build_insert_edit("tasks.revised_needs", needs, _get_edge_values, upsert=True),
 )
 
 # Maps

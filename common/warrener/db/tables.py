@@ -423,6 +423,7 @@ needs = Table(
     Column("upstream", Integer, nullable=False),
     Column("n", Integer, nullable=False),
     Column("condition", Text),  # The state in which `upstream` must end. NULL means that it must succeed.
+    Column("cases", Text),  # If the condition is `case`, the names of the cases as a JSON array.
     PrimaryKeyConstraint("run", "upstream", "n"),
 )
 

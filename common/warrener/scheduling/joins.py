@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntFlag, StrEnum
+from typing import NamedTuple
 
 from warrener.core.task_states import TaskState
 
@@ -49,18 +50,30 @@ class JoinMode(StrEnum):
 
 S, V = TaskState, DependencyVerdict
 
-ON_SUCCEEDED, ON_CASE = "succeeded", "case"
-"""The default edge condition, and the prefix of conditions on switch cases, such as `case:many,none`."""
-ON_EACH = "each"
+
+class EdgeCondition(NamedTuple):
+    """The result of the upstream task that satisfies an edge. An ordinary edge has None, which means `succeeded`."""
+
+    on: str
+    """The key of the condition in `EDGE_VERDICTS`."""
+    cases: tuple[str, ...] = ()
+    """If `on` is `case`, the cases of which the upstream switch must choose one."""
+
+
+ON_SUCCEEDED, ON_SKIPPED = EdgeCondition("succeeded"), EdgeCondition("skipped")
+ON_FAILED, ON_DONE = EdgeCondition("failed"), EdgeCondition("done")
+FAILURE_CONDITIONS = (ON_FAILED, ON_DONE)
+"""The conditions that a failed upstream task satisfies, and that a failure handler therefore uses."""
+ON_EACH = EdgeCondition("each")
 """The condition of an edge between two maps, where each item depends on the corresponding upstream item."""
-ON_STARTED, ON_FINISHED = "started", "finished"
+ON_STARTED, ON_FINISHED = EdgeCondition("started"), EdgeCondition("finished")
 """Internal conditions that users cannot write.
 
 `ON_STARTED` runs a cleanup task if its upstream task has started. `ON_FINISHED` only waits for the upstream task.
 """
 
 EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
-    ON_SUCCEEDED: {
+    "succeeded": {
         S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
@@ -76,22 +89,22 @@ EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
         S.SKIPPED: V.SATISFIED,
         S.SUCCEEDED: V.VOID, S.FAILED: V.VOID, S.EXPIRED: V.VOID, S.CANCELLED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
-    ON_CASE: {
+    "case": {
         # This applies if the switch chose one of the edge's cases. Otherwise the edge is void.
         S.SUCCEEDED: V.SATISFIED,
         S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
     # This applies only if the upstream map has no items. Otherwise the downstream map starts with the first item.
-    ON_EACH: {
+    "each": {
         S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
-    ON_STARTED: {
+    "started": {
         S.SUCCEEDED: V.SATISFIED, S.FAILED: V.SATISFIED, S.CANCELLED: V.SATISFIED,  # Only if the task had started.
         S.EXPIRED: V.VOID, S.SKIPPED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
-    ON_FINISHED: {
+    "finished": {
         S.SUCCEEDED: V.NEUTRAL, S.FAILED: V.NEUTRAL, S.EXPIRED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,
         S.CANCELLED: V.NEUTRAL, S.UPSTREAM_FAILED: V.NEUTRAL,
     },
@@ -123,20 +136,20 @@ JOIN_RULES: Mapping[JoinMode, JoinRule] = {
 
 
 def evaluate_edge(
-    condition: str | None, state: TaskState, chosen_case: str | None = None, *, has_started: bool = True
+    condition: EdgeCondition | None, state: TaskState, chosen_case: str | None = None, *, has_started: bool = True
 ) -> DependencyVerdict:
     """Return whether a finished upstream task satisfies a dependency, makes it void (another branch), or breaks it.
 
     Args:
-        condition: The edge's condition as stored in the database. None means `succeeded`.
+        condition: The edge's condition. None means `succeeded`.
         state: The final state of the upstream task.
         chosen_case: The case that the upstream task chose, if it is a switch.
         has_started: Whether the upstream task ever started.
     """
-    on, _, cases = (condition or ON_SUCCEEDED).partition(":")
-    if on == ON_CASE and state is TaskState.SUCCEEDED and chosen_case not in cases.split(","):
+    on, cases = condition or ON_SUCCEEDED
+    if cases and state is TaskState.SUCCEEDED and chosen_case not in cases:
         return DependencyVerdict.VOID
-    if on == ON_STARTED and not has_started:
+    if not has_started and condition == ON_STARTED:
         return DependencyVerdict.VOID
     return EDGE_VERDICTS[on][state]
 

@@ -16,6 +16,7 @@ from warrener.db.base import Store
 from warrener.db.changes import AttemptChanges, ChangeSet, MapTaskChanges, TaskChanges
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate, EndedAttemptRow, TaskRow
+from warrener.scheduling.joins import ON_FAILED, EdgeCondition
 from warrener.scheduling.ordering import NEVER, get_aged_level, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
@@ -180,12 +181,12 @@ async def test_runs_are_filtered_by_succeeded_task_of_given_kinds(store: Store) 
 
 async def test_successors_and_dependencies_are_listed(store: Store) -> None:
     rows = [make_task_row(RUN, n, output=f"{n}") for n in range(4)]
-    await insert_tasks(store, *rows, needs=[(RUN, 0, 2, None), (RUN, 1, 2, "failed"), (RUN, 0, 3, None)])
+    await insert_tasks(store, *rows, needs=[(RUN, 0, 2, None), (RUN, 1, 2, ON_FAILED), (RUN, 0, 3, None)])
     found = await store.read(lambda tx: tx.tasks.list_successors([rows[0].ref, rows[1].ref]))
     edges = {(upstream, row.n): condition for upstream, condition, row in found}
-    assert edges == {(0, 2): None, (0, 3): None, (1, 2): "failed"}
+    assert edges == {(0, 2): None, (0, 3): None, (1, 2): ON_FAILED}
     assert set(await store.read(lambda tx: tx.tasks.list_run_needs(RUN))) == {(*edge, edges[edge]) for edge in edges}
-    assert set(await store.read(lambda tx: tx.tasks.list_needs(rows[2].ref))) == {(0, None), (1, "failed")}
+    assert set(await store.read(lambda tx: tx.tasks.list_needs(rows[2].ref))) == {(0, None), (1, ON_FAILED)}
     assert list(await store.read(lambda tx: tx.tasks.list_upstream_names(rows[2].ref))) == [rows[0].name, rows[1].name]
     assert await store.read(lambda tx: tx.tasks.list_successors([])) == []
 
@@ -196,12 +197,12 @@ async def test_dependencies_of_revised_run_are_updated_and_removed(store: Store)
         lambda tx: tx.write(
             ChangeSet(
                 tasks=TaskChanges(
-                    removed_needs=[(RUN, 0, 2), (RUN, 1, 2)], revised_needs=[(RUN, 0, 1, "failed"), (RUN, 3, 1, None)]
+                    removed_needs=[(RUN, 0, 2), (RUN, 1, 2)], revised_needs=[(RUN, 0, 1, ON_FAILED), (RUN, 3, 1, None)]
                 )
             )
         )
     )
-    assert sorted(await store.read(lambda tx: tx.tasks.list_run_needs(RUN))) == [(0, 1, "failed"), (3, 1, None)]
+    assert sorted(await store.read(lambda tx: tx.tasks.list_run_needs(RUN))) == [(0, 1, ON_FAILED), (3, 1, None)]
 
 
 async def test_display_lists_failed_tasks_first_and_only_failed_items(store: Store) -> None:
@@ -331,3 +332,9 @@ async def test_output_length_is_summed_over_tasks(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.get_output_length(RUN)) == 10
     assert await store.read(lambda tx: tx.tasks.get_output_length(RUN, range(1, 4))) == 6
     assert await store.read(lambda tx: tx.tasks.get_output_length(RUN, range(7, 9))) == 0
+
+
+async def test_cases_of_a_dependency_are_stored(store: Store) -> None:
+    condition = EdgeCondition("case", ("many", "few"))
+    await insert_tasks(store, needs=[(RUN, 0, 1, condition)])
+    assert await store.read(lambda tx: tx.tasks.list_run_needs(RUN)) == [(0, 1, condition)]

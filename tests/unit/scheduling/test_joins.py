@@ -16,15 +16,22 @@ from warrener.scheduling.joins import (
     EDGE_VERDICTS,
     JOIN_RULES,
     DependencyVerdict,
+    EdgeCondition,
     JoinDecision,
     JoinMode,
     evaluate_edge,
     evaluate_join,
 )
 
-CONDITIONS = [None, "succeeded", "failed", "done", "skipped", "case:x", "case:y,z"]
+CONDITIONS = {
+    None: None,
+    **{on: EdgeCondition(on) for on in ("succeeded", "failed", "done", "skipped")},
+    "case:x": EdgeCondition("case", ("x",)),
+    "case:y,z": EdgeCondition("case", ("y", "z")),
+}
+"""The conditions to test, by their notation in the reference implementation."""
 EDGES_READ = [
-    (evaluate_edge(on, state, "x"), reference_joins.evaluate_edge(on, state, "x"))
+    (evaluate_edge(CONDITIONS[on], state, "x"), reference_joins.evaluate_edge(on, state, "x"))
     for on, state in product(CONDITIONS, sorted(FINAL_TASK_STATES))
 ]
 """For every condition and final state, the actual edge verdict and that of the reference implementation."""

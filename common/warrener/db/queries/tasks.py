@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta
@@ -69,6 +70,7 @@ from warrener.db.tables import (
     usage,
 )
 from warrener.db.tables import shards as all_shards
+from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
@@ -304,15 +306,17 @@ class TaskQueries(BaseQueries):
             query = query.where(~IS_REPLACED)
         return self._fetch_dict(query)
 
-    def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
+    def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, EdgeCondition | None]]:
         """Return `(upstream, n, condition)` for each dependency in a run."""
-        query = select(needs.c.upstream, needs.c.n, needs.c.condition).where(needs.c.run == run)
-        return [(upstream, n, condition) for upstream, n, condition in self._connection.execute(query)]
+        query = select(needs.c.upstream, needs.c.n, needs.c.condition, needs.c.cases).where(needs.c.run == run)
+        return [(upstream, n, _to_condition(on, cases)) for upstream, n, on, cases in self._connection.execute(query)]
 
-    def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
+    def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, EdgeCondition | None]]:
         """Return `(upstream, condition)` for each dependency of a task."""
-        query = select(needs.c.upstream, needs.c.condition).where(needs.c.run == ref.run, needs.c.n == ref.n)
-        return [(upstream, condition) for upstream, condition in self._connection.execute(query)]
+        query = select(needs.c.upstream, needs.c.condition, needs.c.cases).where(
+            needs.c.run == ref.run, needs.c.n == ref.n
+        )
+        return [(upstream, _to_condition(on, cases)) for upstream, on, cases in self._connection.execute(query)]
 
     def list_upstream_names(self, ref: TaskRef) -> Sequence[str]:
         """Return the names of a task's dependencies, sorted by task number."""
@@ -320,14 +324,18 @@ class TaskQueries(BaseQueries):
         query = select(tasks.c.name).where(tasks.c.run == ref.run, tasks.c.n.in_(needed)).order_by(tasks.c.n)
         return self._connection.scalars(query).all()
 
-    def list_successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
+    def list_successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, EdgeCondition | None, TaskRow]]:
         """Return `(upstream number, condition, downstream task)` for every dependency on one of these tasks."""
         if not refs:
             return []
         query, bound = _build_select_successors(self._dialect)
         rows = self._connection.execute(query, bound.bind(refs)).all()
-        tasks_of = {task.ref: task for task in self._parse_rows(row[2:] for row in rows)}
-        return [(row[0], row[1], tasks_of[ref]) for row in rows if (ref := TaskRef(row.run, row.n)) in tasks_of]
+        tasks_of = {task.ref: task for task in self._parse_rows(row[3:] for row in rows)}
+        return [
+            (row[0], _to_condition(row[1], row[2]), tasks_of[ref])
+            for row in rows
+            if (ref := TaskRef(row.run, row.n)) in tasks_of
+        ]
 
     def get_results(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[TaskState, str | None]]:
         """Return the state and the output of each of these tasks."""
@@ -464,7 +472,7 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
 def _build_select_successors(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_task_refs_parameter(dialect)
     query = (
-        select(needs.c.upstream, needs.c.condition, *_COLUMNS)
+        select(needs.c.upstream, needs.c.condition, needs.c.cases, *_COLUMNS)
         .select_from(bound.table)
         .join(needs, and_(needs.c.run == bound.table.c.run, needs.c.upstream == bound.table.c.n))
         .join(tasks, and_(tasks.c.run == needs.c.run, tasks.c.n == needs.c.n))
@@ -480,6 +488,10 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
         .order_by(tasks.c.due_at)
         .limit(LIMIT_PARAMETER)
     )
+
+
+def _to_condition(on: str | None, cases: str | None) -> EdgeCondition | None:
+    return None if on is None else EdgeCondition(on, tuple(json.loads(cases)) if cases else ())
 
 
 def _to_task_row(row: Sequence[Any]) -> TaskRow:

@@ -22,6 +22,7 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
+from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import TaskSortKey, TaskUrgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
@@ -29,7 +30,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
-DependencyEdge = tuple[RunId, int, int, str | None]
+DependencyEdge = tuple[RunId, int, int, EdgeCondition | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
 URGENCY_ADAPTER = TypeAdapter(TaskUrgency)
 

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem, has_scheme
-from warrener.scheduling.joins import ON_CASE, ON_SUCCEEDED, JoinMode
+from warrener.scheduling.joins import JoinMode
 from warrener.workflow.planning.graph import Reachability, TaskEdges, are_mutually_exclusive
 from warrener.workflow.spec.task import TaskSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
@@ -180,7 +180,7 @@ def _get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
     """Return the edges to the tasks that are guaranteed to have completed when this task starts."""
     if task.policy.join is not JoinMode.ALL_SUCCEEDED:
         return {}
-    return {n: on for n, on in edges.items() if on is None or on.partition(":")[0] in (ON_SUCCEEDED, ON_CASE)}
+    return {n: on for n, on in edges.items() if on is None or on.cases}
 
 
 def _iter_overlapping_pairs(files: Sequence[_FileUse]) -> Iterator[tuple[_FileUse, _FileUse]]:

@@ -14,7 +14,16 @@ from typing import Any, NamedTuple
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, format_name
-from warrener.scheduling.joins import ON_CASE, ON_EACH, ON_FINISHED, ON_SUCCEEDED, JoinMode
+from warrener.scheduling.joins import (
+    ON_DONE,
+    ON_EACH,
+    ON_FAILED,
+    ON_FINISHED,
+    ON_SKIPPED,
+    ON_SUCCEEDED,
+    EdgeCondition,
+    JoinMode,
+)
 from warrener.workflow.spec import workflow as fields
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflow.spec.data_fields import iter_data_templates
@@ -33,10 +42,11 @@ from warrener.workflow.templates.compiler import (
 from warrener.workflow.templates.evaluator import format_unknown_name
 from warrener.workflow.templates.filters import TemplateError
 
-TaskEdges = Mapping[int, str | None]
+TaskEdges = Mapping[int, EdgeCondition | None]
 """Maps the number of each upstream task to the condition of the edge."""
 
-_Outcomes = frozenset[str]
+_Outcomes = frozenset[EdgeCondition]
+"""The ways in which a task can end, each as the narrowest condition that it satisfies."""
 Reachability = Mapping[int, _Outcomes]
 """The conditions under which a task can run: the outcomes that upstream tasks must have, by task number.
 
@@ -50,10 +60,9 @@ Skipping the analysis is harmless: it only leaves tasks undetected that would al
 """
 
 
-def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) -> Iterator[ValidationProblem]:
+def validate_switch_cases(upstream: TaskSpec, condition: EdgeCondition, path: JsonPath) -> Iterator[ValidationProblem]:
     """Yield a problem if an edge depends on a case that the upstream task does not have."""
-    on, _, cases = condition.partition(":")
-    if on != ON_CASE or not upstream.spec:
+    if not condition.cases or not upstream.spec:
         return
     if upstream.kind is not TaskKind.SWITCH:
         yield ValidationProblem(
@@ -61,7 +70,7 @@ def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) ->
         )
         return
     names = _list_cases(upstream)
-    for case in cases.split(","):
+    for case in condition.cases:
         if case not in names:
             yield ValidationProblem(path, f"the switch '{upstream.name}' has no case '{case[:80]}'", case, names)
 
@@ -123,21 +132,21 @@ def are_mutually_exclusive(first: Reachability, second: Reachability) -> bool:
 
 
 def _get_edge_reachability(
-    upstream: TaskSpec, n: int, condition: str | None, upstream_reachability: Reachability, forks: set[int]
+    upstream: TaskSpec, n: int, condition: EdgeCondition | None, upstream_reachability: Reachability, forks: set[int]
 ) -> Reachability:
     """Return the outcomes that upstream tasks must have for one dependency to be satisfied."""
     outcomes = {n: _get_outcomes(upstream, condition)} if n in forks else {}
-    return outcomes if condition == "skipped" else {**upstream_reachability, **outcomes}
+    return outcomes if condition == ON_SKIPPED else {**upstream_reachability, **outcomes}
 
 
-def _get_outcomes(upstream: TaskSpec, condition: str | None) -> _Outcomes:
-    on, _, cases = (ON_SUCCEEDED if condition in (None, ON_EACH) else condition).partition(":")
-    if on == ON_CASE:
-        return frozenset(f"{ON_CASE}:{case}" for case in cases.split(","))
-    succeeded = (
-        [f"{ON_CASE}:{case}" for case in _list_cases(upstream)] if upstream.kind is TaskKind.SWITCH else [ON_SUCCEEDED]
-    )
-    return frozenset({ON_SUCCEEDED: succeeded, "done": [*succeeded, "failed"]}.get(on, [on]))
+def _get_outcomes(upstream: TaskSpec, condition: EdgeCondition | None) -> _Outcomes:
+    if condition is not None and condition.cases:
+        return frozenset(EdgeCondition("case", (case,)) for case in condition.cases)
+    is_switch = upstream.kind is TaskKind.SWITCH
+    succeeded = [EdgeCondition("case", (case,)) for case in _list_cases(upstream)] if is_switch else [ON_SUCCEEDED]
+    if condition is None or condition == ON_EACH:
+        return frozenset(succeeded)
+    return frozenset([*succeeded, ON_FAILED] if condition == ON_DONE else [condition])
 
 
 def _intersect_reachability(first: Reachability, second: Reachability) -> Reachability:
@@ -364,7 +373,7 @@ def build_edges(
     elif references.run_status:
         message = f"run.{min(references.run_status)}: available only in finally tasks; add this task to finally"
         problems.append(ValidationProblem(task.task_path, message))
-    found: dict[int, str | None] = {numbers[name]: None for name in referenced if name in numbers}
+    found: dict[int, EdgeCondition | None] = {numbers[name]: None for name in referenced if name in numbers}
     for i, (name, condition) in enumerate(task.needs):
         need_path = (*task.task_path, "needs", i)
         if name in numbers:

@@ -18,6 +18,7 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value, format_problems
+from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
@@ -87,7 +88,7 @@ class TaskPlan:
     policy: TaskPolicy
     spec_json: str
     """The task spec as JSON."""
-    conditions: Mapping[int, str] = field(default_factory=dict)
+    conditions: Mapping[int, EdgeCondition] = field(default_factory=dict)
     """The edge conditions by upstream task, as `warrener.scheduling.joins` expects them. `succeeded` is omitted."""
     items: tuple[ItemChunk, ...] = ()
     """The items of a map, if they are known at submission."""

@@ -18,7 +18,7 @@ from pydantic import AfterValidator, Field, PlainValidator, TypeAdapter, Validat
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
 from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
-from warrener.scheduling.joins import ON_CASE, ON_EACH
+from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.maps import MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
 from warrener.workflow.spec.base import SpecModel, validate_model
@@ -139,13 +139,10 @@ def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[
 
 
 class Dependency(NamedTuple):
-    """An upstream task, and the outcome or switch case that it must have. None means that it must succeed.
-
-    The condition has the form that `warrener.scheduling.joins` expects.
-    """
+    """An upstream task, and the outcome or switch case that it must have. None means that it must succeed."""
 
     task: str
-    condition: str | None = None
+    condition: EdgeCondition | None = None
 
 
 class DependencySpec(ShortFormModel):
@@ -195,14 +192,14 @@ def _parse_dependency(item: Json, path: JsonPath, problems: list[ValidationProbl
             )
         return Dependency(need.task, ON_EACH)
     if need.case is None:
-        return Dependency(need.task, None if need.on in (None, "succeeded") else need.on)
+        return Dependency(need.task, None if need.on in (None, "succeeded") else EdgeCondition(need.on))
     if need.on is not None:
         problems.append(
             ValidationProblem(
                 path, "on cannot be combined with case, which already implies that the switch succeeded; remove on"
             )
         )
-    return Dependency(need.task, f"{ON_CASE}:{','.join(need.case)}")
+    return Dependency(need.task, EdgeCondition("case", need.case))
 
 
 class ForEachChainLink(NamedTuple):

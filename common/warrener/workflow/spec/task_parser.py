@@ -28,7 +28,7 @@ from warrener.core.validation_messages import (
     format_name,
     suggest_name,
 )
-from warrener.scheduling.joins import ON_EACH, JoinMode
+from warrener.scheduling.joins import FAILURE_CONDITIONS, ON_EACH, JoinMode
 from warrener.scheduling.limits import merge_limit_uses
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -187,7 +187,6 @@ TASK_NAME_RULE = NameSyntaxRule(
     "a task name must have 1 to 128 letters, digits, dots, - and _, and begin and end with a letter or digit",
 )
 _SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approval task"}
-_FAILURE_CONDITIONS = ("failed", "done")
 _MAX_GROUP_COMPARISONS = 10
 """The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
 
@@ -242,7 +241,7 @@ class TaskParser:
             # A task with its own implicit group cannot be shared.
             if len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups:
                 self._task_cache[text] = shared
-        if shared.policy.handles_failure and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
+        if shared.policy.handles_failure and all(need.condition not in FAILURE_CONDITIONS for need in needs):
             text = "handles_failure: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
             self.problems.append(ValidationProblem(path, text))
         for other in shared.policy.together.tasks if shared.policy.together else ():

@@ -73,7 +73,7 @@ _OPTION_LABELS = {
     "skip_downstream": "without downstream tasks",
     "fresh_items": "with fresh items",
 }
-_CONDITION_LABELS = {ON_EACH: "item by item"}
+_CONDITION_LABELS = {ON_EACH.on: "item by item"}
 """Display labels for the dependency conditions whose internal names are not shown as they are."""
 
 
@@ -132,8 +132,10 @@ def print_graph(run: RunDetailView, needs: list[DependencyView]) -> None:
     edges = [(need.needs, need.task) for need in needs if need.needs in tasks and need.task in tasks]
     conditions: dict[str, list[str]] = defaultdict(list)
     for need in needs:
-        if need.condition != ON_SUCCEEDED:
-            label = _CONDITION_LABELS.get(need.condition, need.condition.replace(":", " "))
+        if need.condition != ON_SUCCEEDED.on:
+            label = (
+                f"case {','.join(need.cases)}" if need.cases else _CONDITION_LABELS.get(need.condition, need.condition)
+            )
             conditions[need.task].append(f"{need.needs} {label}")
     for row in draw_graph(list(tasks), edges):
         if row is TOO_WIDE:

@@ -40,7 +40,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import MAX_TAGS, TagText
 from warrener.messages.control import RunCompletionStatus
-from warrener.scheduling.joins import ON_SUCCEEDED
+from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_tasks
 from warrener_services.gateway.queries.runs import (
@@ -216,9 +216,10 @@ async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyP
         names = {task.n: task.name for task in tx.tasks.list_by_run(row.id, collapse_maps=True)}
         edges = [edge for edge in tx.tasks.list_run_needs(row.id) if edge[0] in names and edge[1] in names]
 
-        def view(edge: tuple[int, int, str | None]) -> DependencyView:
+        def view(edge: tuple[int, int, EdgeCondition | None]) -> DependencyView:
             upstream, n, condition = edge
-            return DependencyView(task=names[n], needs=names[upstream], condition=condition or ON_SUCCEEDED)
+            on, cases = condition or ON_SUCCEEDED
+            return DependencyView(task=names[n], needs=names[upstream], condition=on, cases=list(cases))
 
         return DependencyPage(needs=build_views(edges[:MAX_RESPONSE_ITEMS], view))
 

@@ -25,7 +25,7 @@ from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
-from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, JoinMode, evaluate_edge
+from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import group_generated_tasks
 from warrener.workflow.planning.run_admission import get_run_context
@@ -78,7 +78,7 @@ class RunGraph:
     """
 
     rows: Mapping[int, TaskRow]
-    needs: Sequence[tuple[int, int, str | None]]
+    needs: Sequence[tuple[int, int, EdgeCondition | None]]
 
     @property
     def unsuccessful(self) -> set[int]:
@@ -456,7 +456,7 @@ def _restart_task(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:
         start_task(tick, row)
 
 
-def _is_need_resolved(tick: Tick, need: TaskRow, condition: str | None) -> bool:
+def _is_need_resolved(tick: Tick, need: TaskRow, condition: EdgeCondition | None) -> bool:
     """Return whether a dependency is resolved: it has finished or, for an `each` edge, its map has items."""
     stored_map = tick.state.maps.get(need.ref) if need.state is TaskState.DEFERRED else None
     # A deferred map without items is waiting for approval or for its reader.
@@ -561,7 +561,9 @@ def _reopen_maps(
     return found
 
 
-def _find_downstream(graph: RunGraph, start: set[int], follows: Callable[[int, str | None], bool]) -> set[int]:
+def _find_downstream(
+    graph: RunGraph, start: set[int], follows: Callable[[int, EdgeCondition | None], bool]
+) -> set[int]:
     """Return the start tasks and all tasks reachable from them along the edges that `follows` accepts."""
     followers: dict[int, list[int]] = defaultdict(list)
     for need, n, condition in graph.needs:

@@ -25,6 +25,7 @@ from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.workflow_links import list_run_windows, validate_run_windows
+from warrener.scheduling.joins import EdgeCondition
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
 from warrener.workflow.planning.revision import (
@@ -67,7 +68,7 @@ from warrener_services.scheduler.lifecycle.successors import apply_upstream_resu
 from warrener_services.scheduler.lifecycle.waits import reset_wait_state
 from warrener_services.scheduler.tick.tick import Tick
 
-Edge = tuple[int, int, str | None]
+Edge = tuple[int, int, EdgeCondition | None]
 """A dependency edge: the upstream task number, the downstream task number, and the condition."""
 
 
@@ -444,7 +445,7 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
     tick.changes.tasks.revised_needs.extend(
         (run.id, *edge, on) for edge, on in new.items() if edge not in old or old[edge] != on
     )
-    followers: dict[int, list[tuple[str | None, TaskRow]]] = defaultdict(list)
+    followers: dict[int, list[tuple[EdgeCondition | None, TaskRow]]] = defaultdict(list)
     for need, n, on in after.needs:
         followers[need].append((on, after.rows[n]))
     tick.runs.revised_edges[run.id] = followers

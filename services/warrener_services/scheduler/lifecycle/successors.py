@@ -13,10 +13,11 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import DeferredWaitType, SkipReason, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
-    ON_CASE,
+    FAILURE_CONDITIONS,
     ON_EACH,
     ON_STARTED,
     DependencyVerdict,
+    EdgeCondition,
     JoinDecision,
     evaluate_edge,
     evaluate_join,
@@ -46,8 +47,6 @@ from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
 _CLEANUP_RECHECK = timedelta(seconds=1)
-_FAILURE_CONDITIONS = ("failed", "done")
-"""The edge conditions under which a task runs after its dependency has failed."""
 
 
 def propagate_to_successors(tick: Tick) -> None:
@@ -95,7 +94,9 @@ def _start_chained_maps(tick: Tick) -> None:
         apply_upstream_result(tick, need, None, row)
 
 
-def _iter_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
+def _iter_successors(
+    tick: Tick, finished: Mapping[TaskRef, TaskRow]
+) -> Iterator[tuple[int, EdgeCondition | None, TaskRow]]:
     """Yield the successors of these tasks, including the uncommitted ones that this tick has created or revised."""
     revised = {ref for ref in finished if ref.run in tick.runs.revised_edges}
     for ref in finished.keys() & tick.maps.following_items.keys() - revised:
@@ -107,7 +108,9 @@ def _iter_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterato
         yield from ((ref.n, condition, row) for condition, row in tick.runs.revised_edges[ref.run].get(ref.n, ()))
 
 
-def _iter_new_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
+def _iter_new_successors(
+    tick: Tick, finished: Mapping[TaskRef, TaskRow]
+) -> Iterator[tuple[int, EdgeCondition | None, TaskRow]]:
     found = [
         (upstream, condition, TaskRef(run, n))
         for run, upstream, n, condition in tick.changes.tasks.new_needs
@@ -157,9 +160,9 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         mark_ended_task(tick, row)
 
 
-def can_handle_failure(row: TaskRow, condition: str | None) -> bool:
+def can_handle_failure(row: TaskRow, condition: EdgeCondition | None) -> bool:
     """Return whether a task is a failure handler, whose success keeps a failed dependency from failing the run."""
-    return condition in _FAILURE_CONDITIONS and row.policy.handles_failure
+    return condition in FAILURE_CONDITIONS and row.policy.handles_failure
 
 
 def is_joining(row: TaskRow) -> bool:
@@ -172,7 +175,7 @@ def is_idle(row: TaskRow) -> bool:
     return row.wait_type is DeferredWaitType.APPROVAL or is_blocked(row)
 
 
-def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
+def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | None, row: TaskRow) -> None:
     """Apply the result of one dependency to a task, and start, skip or fail the task if that decides its join."""
     if condition in (ON_EACH, ON_STARTED) and has_map_items(tick, need):
         verdict = (
@@ -206,7 +209,9 @@ def get_chosen_case(need: TaskRow) -> str | None:
     return json.loads(need.output) if need.kind == TaskKind.SWITCH and need.output else None
 
 
-def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, verdict: DependencyVerdict) -> None:
+def _record_blocking_reason(
+    row: TaskRow, need: TaskRow, condition: EdgeCondition | None, verdict: DependencyVerdict
+) -> None:
     """Store on a task why it may be skipped or fail: its first failed dependency, else its first unmet one."""
     if verdict is DependencyVerdict.BROKEN:
         if row.message is None or row.cause is not None:
@@ -214,7 +219,7 @@ def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, 
             first = need.message if need.state is TaskState.UPSTREAM_FAILED else None
             row.cause, row.message = None, first or f"it needs {need.name}, which {_describe_state(need.state)}"
     elif row.message is None:
-        by_case = need.state is TaskState.SUCCEEDED and (condition or "").startswith(ON_CASE)
+        by_case = need.state is TaskState.SUCCEEDED and condition is not None and bool(condition.cases)
         row.cause = SkipReason.CASE if by_case else SkipReason.NEED
         outcome = "never started" if condition == ON_STARTED else _describe_state(need.state)
         row.message = f"{need.name} selected the case {get_chosen_case(need)}" if by_case else f"{need.name} {outcome}"
@@ -232,7 +237,7 @@ def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
     needs = [
         TaskRef(handler.run, n)
         for n, condition in tick.tx.tasks.list_needs(handler.ref)
-        if condition in _FAILURE_CONDITIONS
+        if condition in FAILURE_CONDITIONS
     ]
     for loaded in tick.tx.tasks.load(needs).values():
         _excuse(tick, tick.tasks.get_current(loaded), handler)

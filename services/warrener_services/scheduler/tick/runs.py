@@ -22,6 +22,7 @@ from warrener.db.changes import ChangeSet
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.joins import EdgeCondition
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.run_admission import build_definition_row
 from warrener_services.scheduler.state.runs import ChunkedRunExpansion
@@ -44,7 +45,7 @@ class OutdatedGeneratedTasks:
     """The tasks of a run that are being rerun and had generated other tasks. The generated tasks are to be removed."""
 
     generators: set[str] = field(default_factory=set)
-    held_back: list[tuple[TaskRow, str | None, TaskRow]] = field(default_factory=list)
+    held_back: list[tuple[TaskRow, EdgeCondition | None, TaskRow]] = field(default_factory=list)
     """Dependency results that were withheld so that the generated tasks do not start, as (dependency, condition, task).
     """
 
@@ -75,7 +76,7 @@ class TickRuns:
         """The `concurrency` keys for which this tick has already decided admission."""
         self.expanded: set[RunId] = set()
         """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
-        self.revised_edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
+        self.revised_edges: dict[RunId, Mapping[int, Sequence[tuple[EdgeCondition | None, TaskRow]]]] = {}
         """For each run that this tick has revised, the successors of each task with their edge conditions."""
         self.outdated_generated_tasks: dict[RunId, OutdatedGeneratedTasks] = {}
         """The runs in which this tick has reopened a task that had generated other tasks."""

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.scheduling.joins import ON_SUCCEEDED
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunAttributes
 
@@ -16,7 +17,7 @@ CALL = {"call": {"function": "demo.f"}}
 def edges(tasks: dict[str, Any], **top: Any) -> dict[str, dict[str, str]]:
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **top}).plan({}, run=RunAttributes("r", "me"))
     names = [task.name for task in plan.tasks]
-    return {task.name: {names[n]: task.conditions.get(n, "succeeded") for n in task.needs} for task in plan.tasks}
+    return {task.name: {names[n]: task.conditions.get(n, ON_SUCCEEDED).on for n in task.needs} for task in plan.tasks}
 
 
 def test_cleanup_task_waits_for_all_direct_dependents_of_its_task() -> None:
