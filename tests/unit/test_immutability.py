@@ -9,12 +9,23 @@ from pkgutil import iter_modules
 from typing import Any
 
 from warrener import messages, scheduling
-from warrener.db import base, rows
+from warrener.db import base, changes, rows
 from warrener.messages.base import MessageModel
 
 MUTABLE_CLASSES = {
     "QueueTimeAssigner",
+    "RunThrottle",
     "ChangeSet",
+    "RunChanges",
+    "TaskChanges",
+    "MapTaskChanges",
+    "AttemptChanges",
+    "BrokerMessageChanges",
+    "RunCommandChanges",
+    "WorkerFailureChanges",
+    "LimitUsageChanges",
+    "ScheduleChanges",
+    "EventProcessorQueueChanges",
     "ProcessedAlerts",
     "RunRow",
     "TaskRow",
@@ -25,11 +36,11 @@ MUTABLE_CLASSES = {
     "ScheduleRow",
     "BackfillRow",
 }
-"""The classes that a scheduler or an alert processor modifies before writing them to the store."""
+"""The classes that a scheduler or an alert processor modifies in memory, usually before writing them to the store."""
 
 
 def classes() -> Iterator[Any]:
-    for package in (scheduling, base, rows, messages):
+    for package in (scheduling, base, changes, rows, messages):
         names = [found.name for found in iter_modules(getattr(package, "__path__", []), f"{package.__name__}.")]
         for name in (package.__name__, *names):
             yield from (

@@ -31,7 +31,7 @@ from warrener.workflow.templates.compiler import compile_expression
 from warrener.workflow.templates.filters import FILTERS, TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener_services.gateway import submission_admission
 from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
-from warrener_services.scheduler.schedules import database_polling as schedules
+from warrener_services.scheduler.schedules import polling as schedules
 
 SLOW = "{{ 'x' | upper }}"
 SWITCH = {"switch": {"on": "1", "cases": {"1": "a"}}}
