@@ -125,7 +125,7 @@ class _TableWriteSpec:
         ignore_conflicts: Whether an insert leaves an existing row unchanged.
         upsert: Whether an insert replaces an existing row.
         only_if_longer: For an upsert, a column whose new value must be longer than the old one.
-        sparse: Groups of columns that are empty in most ticks. An empty group is not sent to PostgreSQL.
+        sparse: Groups of columns that are empty in most ticks. An empty group is not sent to the database.
     """
 
     field: str
@@ -704,17 +704,23 @@ def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
         FencedError: If a task is no longer in its expected state and attempt.
     """
     for edit, columns in _iter_nonempty_edits(changes):
-        if edit.operation == "update":
-            columns = [*columns[edit.guards :], *columns[: edit.guards]]  # noqa: PLW2901 - SET precedes WHERE
-        written = connection.exec_driver_sql(_build_sqlite_statement(edit), list(zip(*columns, strict=True)))
+        empty = edit.find_empty_columns(columns)
+        given = [column for name, column in zip(edit.columns, columns, strict=True) if name not in empty]
+        given = [*given[edit.guards :], *given[: edit.guards]]  # In an update, SET precedes WHERE.
+        written = connection.exec_driver_sql(_build_sqlite_statement(edit, empty), list(zip(*given, strict=True)))
         if edit.field == _GUARDED_FIELD and written.rowcount != len(changes.tasks.updated):
             missed = len(changes.tasks.updated) - written.rowcount
             raise FencedError(f"{missed} of {len(changes.tasks.updated)} tasks were changed by another process")
 
 
-@lru_cache
-def _build_sqlite_statement(edit: _TableWriteSpec) -> str:
-    pairs = [(name, "?") for name in edit.columns]  # Python 3.12.0 to 3.12.3 warns about `?1`.
+def _format_default(name: str) -> str:
+    return repr(_COLUMN_DEFAULTS[name]) if name in _COLUMN_DEFAULTS else "NULL"
+
+
+@lru_cache(maxsize=256)
+def _build_sqlite_statement(edit: _TableWriteSpec, empty: frozenset[str]) -> str:
+    pairs = [(name, "?") for name in edit.columns if name not in empty]  # Python 3.12.0 to 3.12.3 warns about `?1`.
+    pairs += [(name, _format_default(name)) for name in sorted(empty - _COALESCED_COLUMNS)]
     pairs += edit.get_change_number_column(_CURRENT_CHANGE).items()
     names, values = _format_columns([name for name, _ in pairs]), ", ".join(value for _, value in pairs)
     condition = " AND ".join(f'"{name}" = {value}' for name, value in pairs[: edit.guards or len(pairs)])
