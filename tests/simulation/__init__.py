@@ -10,7 +10,7 @@ The modules are:
     attacker.py    An attacker who can write to the broker but has no keys.
     corruption.py  Database rows that a disk fault or a manual edit has corrupted.
     executors.py   The simulated task executors and job runners, and a log of what ran where and when.
-    client.py      The client that submits, cancels and retries runs.
+    client.py      The client that submits, cancels and reruns runs.
     workflows.py   The random workflows.
     schedules.py   A scheduled workflow with a backfill, and its checks.
     events/        Data sets, events, waits and the result cache, and their checks.

@@ -6,6 +6,7 @@ confined_reader.py  reading workflow files that refer to each other, without lea
 job_files.py        finding, hashing and copying the input and output files of jobs
 work_directory.py   the private directory of an attempt, and committing its outputs to the run directory
 tree_removal.py     measuring and removing directory trees whose content is controlled by jobs
+cleanup_policy.py   the rules that select what a site cleanup removes
 cache_eviction.py   eviction for content-addressed file caches
 code_package.py     archives of user code, built from a directory or a git repository
 secrets.py          reading secrets from files

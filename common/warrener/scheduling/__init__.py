@@ -6,6 +6,8 @@
 - `dispatch_credit.py`: how many tasks a scheduler dispatches, and in what batch sizes.
 - `limits.py`: named concurrency limits and rate limits.
 - `run_throttle.py`: how many tasks of one run may be active at the same time.
+- `task_policy.py`: the rules for running one task, as its workflow, class and target define them.
+- `wait_state.py`: the progress of a task through `awaits`, the result cache and `defer`.
 - `joins.py`: whether a task runs, given the results of its dependencies.
 - `maps.py`: when a map starts more items, and whether it succeeds.
 - `retries.py`: whether and when a failed task is retried.

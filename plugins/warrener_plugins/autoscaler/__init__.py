@@ -1,5 +1,6 @@
 """The autoscaler (`warrener serve autoscaler`), which starts and stops workers according to the task backlog.
 
+* `commands` defines the CLI commands.
 * `config` parses and validates the configuration file.
 * `demand_tracker` derives each pool's backlog and capacity from the schedulers' demand and the list of workers.
 * `policy` computes how many workers a pool should have, without I/O.
