@@ -12,6 +12,7 @@ from generators.base import replace_section
 FILE = "architecture.md"
 ROOT = Path(__file__).parents[2]
 SOURCES = {"warrener": ROOT / "common/warrener", "warrener_services": ROOT / "services/warrener_services"}
+PLUGINS = ROOT / "plugins/warrener_plugins"
 
 
 def get_layers(container: str) -> list[list[str]]:
@@ -26,9 +27,12 @@ def get_layers(container: str) -> list[list[str]]:
 
 
 def render_diagram() -> str:
-    """Return one diagram of the services, the scheduler's layers, and the library's layers below them."""
+    """Return one diagram of the plug-ins, the services, the scheduler's layers, and the library's layers."""
     services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__main__.py").exists())
-    lines = ["```mermaid", "flowchart TD", f'    services["{" · ".join(services)}"]']
+    plugins = sorted(path.parent.name for path in PLUGINS.glob("*/__init__.py") if path.parent.name != "testing")
+    lines = ["```mermaid", "flowchart TD"]
+    lines.append(f'    plugins["plug-ins: {" · ".join(plugins)}"]')
+    lines.append(f'    services["services: {" · ".join(services)}"]')
     for name, container in (("scheduler", "warrener_services.scheduler"), ("library", "warrener")):
         lines.append(f"    subgraph {name}")
         layers = [layer for layer in get_layers(container) if layer != ["__main__"]]
@@ -36,9 +40,9 @@ def render_diagram() -> str:
             lines.append(f'        {name}{number}["{" · ".join(layer)}"]')
         lines.append(f"        {' --> '.join(f'{name}{number}' for number in range(len(layers)))}")
         lines.append("    end")
-    return "\n".join(
-        [*lines, "    services --> scheduler", "    services --> library", "    scheduler --> library", "```"]
-    )
+    imports = {"plugins": ("services", "library"), "services": ("scheduler", "library"), "scheduler": ("library",)}
+    lines.extend(f"    {source} --> {target}" for source, targets in imports.items() for target in targets)
+    return "\n".join([*lines, "```"])
 
 
 def render_package_table() -> str:
