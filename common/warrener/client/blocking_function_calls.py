@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent import futures
@@ -26,19 +27,29 @@ T = TypeVar("T")
 
 
 class FunctionCallThread:
-    """The background thread that makes the function calls of a `Client`."""
+    """The background thread that makes the function calls of a `Client`.
 
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
-        self._loop = asyncio.new_event_loop()
+    A forked process inherits this object but not the thread, so it starts its own thread for its first call.
+    """
+
+    def __init__(self, create_client: Callable[[], AsyncClient]) -> None:
+        self._create_client = create_client
         self._lock, self._is_closed = Lock(), False
+        self._start()
+
+    def _start(self) -> None:
+        self._client = self._create_client()
+        self._loop = asyncio.new_event_loop()
         self._thread = Thread(target=self._loop.run_forever, name="warrener-calls", daemon=True)
         self._thread.start()
+        self._pid = os.getpid()
 
     def call(self, function: RemoteFunction, args: Arguments) -> futures.Future[Json]:
         with self._lock:  # A call scheduled after `close` would never complete.
             if self._is_closed:
                 raise ClientClosedError
+            if self._pid != os.getpid():
+                self._start()
             return asyncio.run_coroutine_threadsafe(self._client.calls.call(function, args), self._loop)
 
     def map(self, function: RemoteFunction, argument_sets: Iterator[Arguments], in_flight: int) -> Iterator[Json]:
@@ -59,6 +70,8 @@ class FunctionCallThread:
         """Stop waiting for unfinished calls, and stop the thread. The calls' runs continue."""
         with self._lock:
             self._is_closed = True
+        if self._pid != os.getpid():
+            return
         asyncio.run_coroutine_threadsafe(self._client.close(), self._loop).result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()

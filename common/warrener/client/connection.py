@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -104,17 +105,23 @@ class BlockingGatewayConnection(GatewayConnection):
     """A connection that blocks the calling thread. Its coroutines never suspend, so they need no event loop."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
+        super().__init__(address, overload_timeout_s, on_busy)
+        self._open()
+
+    def _open(self) -> None:
         import httpx
 
-        super().__init__(address, overload_timeout_s, on_busy)
-        transport = httpx.HTTPTransport(verify=address.uses_tls, uds=address.socket)
+        transport = httpx.HTTPTransport(verify=self._address.uses_tls, uds=self._address.socket)
         self._http = httpx.Client(
-            base_url=address.base_url, headers=address.headers, transport=transport, trust_env=False
+            base_url=self._address.base_url, headers=self._address.headers, transport=transport, trust_env=False
         )
+        self._pid = os.getpid()
 
     async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
         if self._http.is_closed:
             raise ClientClosedError
+        if self._pid != os.getpid():  # After a fork, the processes would read each other's responses from the sockets.
+            self._open()
         return self._http.request(method, path, **kwargs)
 
     async def sleep(self, delay_s: float) -> None:

@@ -122,7 +122,7 @@ class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi,
 
 
 class Client(_BlockingWrapper[_CombinedClientApi]):
-    """A blocking client for the gateway. It is safe to use from several threads."""
+    """A blocking client for the gateway. It is safe to use from several threads, and in forked processes."""
 
     def __init__(
         self,
@@ -355,5 +355,5 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
             if self._is_closed:
                 raise ClientClosedError
             if self._thread is None:
-                self._thread = FunctionCallThread(self._create_async_client())
+                self._thread = FunctionCallThread(self._create_async_client)
             return self._thread

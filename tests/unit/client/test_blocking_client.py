@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import multiprocessing
+import os
 import pydoc
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
@@ -19,7 +21,7 @@ from warrener.client.async_client import AsyncClient
 from warrener.client.connection import BlockingGatewayConnection
 from warrener.client.endpoints.runs import AsyncRun
 from warrener.client.sync_client import Client, Run
-from warrener.core.errors import ClientClosedError, GatewayUnavailableError
+from warrener.core.errors import ClientClosedError, GatewayUnavailableError, NotFoundError
 
 RUN = "0123456789abcdef"
 VIEW = {"id": RUN, "workflow": "w", "owner": "ada", "key": "k", "accepted_at": "2026-01-01T00:00:00Z"}
@@ -86,6 +88,38 @@ def test_threads_get_their_own_responses(client: Client) -> None:
     with ThreadPoolExecutor(8) as pool:
         keys = [status.key for status in pool.map(client.get_status, map(str, range(100)))]
     assert keys == [f"/api/v1/runs/{n}" for n in range(100)]
+
+
+def _succeeds_in_forked_process(check: Callable[[], None]) -> bool:
+    process = multiprocessing.get_context("fork").Process(target=check)
+    process.start()
+    process.join(20)
+    process.kill()
+    process.join()
+    return process.exitcode == 0
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+@pytest.mark.parametrize("action", ["request", "call", "close"])
+def test_forked_process_uses_own_connections(monkeypatch: pytest.MonkeyPatch, action: str) -> None:
+    """Two processes that share a connection read each other's responses. The thread for calls is not forked at all."""
+
+    def create_transport(**_: object) -> httpx.MockTransport:
+        problems = [f"transport of process {os.getpid()}"]
+        return httpx.MockTransport(lambda _: httpx.Response(404, json={"problems": problems}))
+
+    monkeypatch.setattr(httpx, "HTTPTransport", create_transport)
+    monkeypatch.setattr(httpx, "AsyncHTTPTransport", create_transport)
+
+    def use_client() -> None:
+        with pytest.raises(NotFoundError, match=f"transport of process {os.getpid()}"):
+            executor.submit("sums.add").result(10) if action == "call" else client.list_workers()
+
+    with Client("http://gateway") as client:
+        executor = client.create_executor()
+        use_client()
+        assert _succeeds_in_forked_process(client.close if action == "close" else use_client)
+        use_client()
 
 
 def test_client_is_usable_after_keyboard_interrupt(
