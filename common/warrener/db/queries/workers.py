@@ -9,9 +9,9 @@ from functools import lru_cache
 from typing import Any
 
 import structlog
+from pydantic import TypeAdapter
 from sqlalchemy import ColumnElement, Row, select
 
-from warrener.core.task_kinds import TaskKind
 from warrener.db.queries.base import BaseQueries
 from warrener.db.rows.workers import WORKER_RETENTION, WorkerCrashRow, WorkerRow
 from warrener.db.tables import quarantines, tasks, worker_crashes, workers
@@ -21,6 +21,7 @@ from warrener.scheduling.fleet.quarantine import HostQuarantine
 log = structlog.get_logger(__name__)
 
 _JSON_COLUMNS = ("apps", "dedicated", "standby_hosts", "cached")
+_ROW_ADAPTER = TypeAdapter(WorkerRow)
 # Schedulers poll with this query, so it is built once.
 _SELECT_QUARANTINES = select(quarantines).order_by(quarantines.c.host)
 
@@ -34,7 +35,7 @@ class WorkerQueries(BaseQueries):
         for row in self._connection.execute(select(workers).where(_is_recent(now))):
             try:
                 found.append(_decode(row))
-            except ValueError as error:  # The worker's next heartbeat replaces the row.
+            except (ValueError, RecursionError) as error:  # The worker's next heartbeat replaces the row.
                 log.warning("skipped a worker row that cannot be read", worker=row.name, reason=str(error))
         return sorted(found, key=lambda worker: (worker.kind, worker.name))
 
@@ -75,9 +76,8 @@ def _encode(row: WorkerRow) -> dict[str, Any]:
 
 def _decode(row: Row[Any]) -> WorkerRow:
     values = row._asdict()
-    values["kind"] = TaskKind(row.kind)
     values["attributes"] = None if row.attributes is None else _parse_attributes(row.attributes)
-    return WorkerRow(**values | {name: json.loads(values[name]) for name in _JSON_COLUMNS})
+    return _ROW_ADAPTER.validate_python(values | {name: json.loads(values[name]) for name in _JSON_COLUMNS})
 
 
 @lru_cache(maxsize=256)  # Most hosts of a large fleet are identical.

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple
 
+from warrener.core.field_types import CpuLoad
 from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue, get_kind_queues
@@ -48,8 +49,8 @@ class WorkerRow(NamedTuple):
     withheld: int
     slot_limit: int | None
     attempts: int
-    load: float
-    speed: float
+    load: CpuLoad
+    speed: CpuLoad
     disk_free_mib: int | None
     detached_jobs: bool
     attributes: HostAttributes | None

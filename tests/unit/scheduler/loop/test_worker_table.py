@@ -133,3 +133,21 @@ def test_new_writer_records_shutdown_from_before_it_started_unless_worker_has_re
         harness.transact(lambda tx: tx.workers.save([row._replace(instance_id=stored_instance)]))
     harness.now += SECOND
     assert [item.state for item in Table(harness).write()] == [state]
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "state = 'asleep'",
+        "apps = '5'",
+        "cached = '[]'",
+        "dedicated = printf('%.20000c', '[')",
+        "slots = 'many'",
+        "load = -1",
+        "speed = 9e999",
+    ],
+)
+def test_corrupt_row_does_not_hide_other_workers(harness: SchedulerHarness, table: Table, damage: str) -> None:
+    table.write(make_job_worker("a").heartbeat(), make_job_worker("b").heartbeat())
+    harness.transact(lambda tx: tx.workers._connection.exec_driver_sql(f"UPDATE workers SET {damage} WHERE name = 'a'"))
+    assert [item.name for item in table.write()] == ["b"]
