@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import json
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from datetime import timedelta
 from functools import cached_property
 from typing import NamedTuple
 
+import structlog
+
+from warrener.core.errors import describe_error
 from warrener.core.ids import WorkerName
 from warrener.core.task_queues import TaskQueue, get_queue_app
 from warrener.db.rows.tasks import TaskRow
@@ -43,6 +46,8 @@ from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, 
 from warrener_services.scheduler.state.run_times import get_backfill_duration_s
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
+
+log = structlog.get_logger(__name__)
 
 _MIN_PLACED_DURATION_S = 1.0
 """An unconstrained task that is expected to run at least this long is assigned to a worker if the hosts are uneven.
@@ -227,12 +232,24 @@ class TaskPlacer:
         numbers = {candidate: k for k, candidate in enumerate(rows)}
         assignments = [NodeAssignment(numbers[candidate], n, 1, ms) for candidate, n, ms in greedy]
         initial = build_placement(groups, assignments, "greedy")
-        best = get_placement_strategy(self._tick.config.placement_strategy).improve(groups, cost_table, initial)
-        moves = [(groups[k].candidate, n) for k, n, tasks, _ in best.assignments if k < len(rows) for _ in range(tasks)]
-        if best.cost_ms < initial.cost_ms and len(moves) == len(greedy):
+        strategy = self._tick.config.placement_strategy
+        try:
+            best = get_placement_strategy(strategy).improve(groups, cost_table, initial)
+            if best.cost_ms >= initial.cost_ms:
+                return
+            moves = [
+                (k, cost_table.nodes[n].worker)
+                for k, n, tasks, _ in best.assignments
+                if k < len(rows)
+                for _ in range(tasks)
+            ]
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - a faulty plug-in must not stop all dispatching
+            log.error("placement strategy failed, placing tasks greedily", name=strategy, reason=describe_error(error))
+            return
+        if Counter(k for k, _ in moves) == Counter(assignment.group for assignment in assignments):
             load.placement_method = best.method
-            for candidate, n in moves:
-                self._tick.update_task(rows[candidate].pop(), worker=cost_table.nodes[n].worker)
+            for k, worker in moves:
+                self._tick.update_task(rows[groups[k].candidate].pop(), worker=worker)
             self._state.schedule_poll(self._tick.now if self._blocked else None)
 
     def _get_capacity(self, reserved_worker: str | None) -> FreeCapacity:

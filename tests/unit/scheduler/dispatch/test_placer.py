@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,7 +18,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.suspensions import PauseOrDrainRow
 from warrener.scheduling.alerts import AlertKind
-from warrener.scheduling.placement.strategies import GreedyStrategy
+from warrener.scheduling.placement.strategies import GreedyStrategy, PlacementSolution
 from warrener_services.scheduler.dispatch import placer
 
 
@@ -117,6 +119,30 @@ def test_greedy_strategy_does_not_reassign_tasks(cluster: ClusterHarness, monkey
     cluster.run_for(2)
     assert set(requested) == {"mincost"}
     assert len(cluster.running) < 8
+
+
+def _make_cheaper(greedy: PlacementSolution, **fields: int) -> PlacementSolution:
+    return PlacementSolution([item._replace(**fields) for item in greedy.assignments], -1, "broken")
+
+
+@pytest.mark.parametrize(
+    "improve",
+    [
+        pytest.param(lambda _: 1 / 0, id="raises"),
+        pytest.param(lambda _: sys.exit(1), id="exits"),
+        pytest.param(lambda _: None, id="returns nothing"),
+        pytest.param(lambda greedy: _make_cheaper(greedy, node=99), id="unknown node"),
+        pytest.param(lambda greedy: _make_cheaper(greedy, group=0), id="wrong group"),
+    ],
+)
+def test_broken_strategy_leaves_greedy_placement(
+    cluster: ClusterHarness, monkeypatch: pytest.MonkeyPatch, improve: Callable[[PlacementSolution], Any]
+) -> None:
+    strategy = SimpleNamespace(improve=lambda _groups, _costs, greedy: improve(greedy))
+    monkeypatch.setattr(placer, "get_placement_strategy", lambda _: strategy)
+    run = cluster.submit({"a": sleep_job(99, requires="rack == 'a'"), "b": sleep_job(99, requires="rack == 'b'")})
+    cluster.run_for(2)
+    assert workers(cluster, run) == {"cpu": 1, "gpu": 1}
 
 
 def test_task_waits_limited_time_for_preferred_worker(cluster: ClusterHarness) -> None:
