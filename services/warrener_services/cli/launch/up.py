@@ -23,7 +23,7 @@ from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.client.gateway_address import UP_LOCK
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettingsError, UnavailableError
+from warrener.core.errors import InvalidSettingsError, UnavailableError, WarrenerError, describe_error
 from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.fs.safe_io import close_on_fork
 from warrener.fs.site_layout import SiteLayout
@@ -111,15 +111,20 @@ def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None,
 
 
 def _load_plugin_workers(settings: Settings, apps: Sequence[Worker]) -> list[_PluginWorker]:
-    """Return the workers that plug-ins add. A plug-in that cannot be loaded is reported and skipped."""
+    """Return the workers that plug-ins add. A plug-in that is broken is reported and skipped."""
     found: list[_PluginWorker] = []
     for plugin in EXECUTOR_PROVIDERS.list_names():
         try:
-            provider = EXECUTOR_PROVIDERS.load(plugin)()
+            executors = dict(EXECUTOR_PROVIDERS.load(plugin)().create_executors(settings))
         except PluginError as error:
             print_stderr(f"warning: {error}")
             continue
-        for name, executor in provider.create_executors(settings).items():
+        except WarrenerError:
+            raise  # The plug-in has rejected its configuration.
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - the other services do not need the plug-in
+            print_stderr(f"warning: The executor provider {plugin!r} failed: {describe_error(error)}")
+            continue
+        for name, executor in executors.items():
             if name in [app.app for app in apps] + [worker.app for worker in found]:
                 raise InvalidSettingsError(f"{plugin}: {name} is also the name of an app; rename one of the two")
             found.append(_PluginWorker(plugin, name, executor))

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.support.plugins import register_plugin
 from warrener import InvalidSettingsError, Worker
 from warrener.config.settings import Settings
+from warrener.worker.executor import ExecutorProvider
 from warrener_services.cli.launch.up import _load_local_settings, _load_plugin_workers
 
 
@@ -30,3 +33,26 @@ def test_plugins_add_workers_and_broken_plugin_is_skipped(
     assert "'broken' cannot be imported" in capsys.readouterr().err
     with pytest.raises(InvalidSettingsError, match="http-lab is also the name of an app"):
         _load_plugin_workers(Settings.read(), [Worker("http-lab")])
+
+
+class IncompleteProvider(ExecutorProvider):
+    """Does not implement `create_executors`."""
+
+
+class ExitingProvider(ExecutorProvider):
+    def create_executors(self, settings: Settings) -> Any:
+        sys.exit(3)
+
+
+class ForgetfulProvider(ExecutorProvider):
+    def create_executors(self, settings: Settings) -> Any:
+        return None
+
+
+@pytest.mark.parametrize("provider", [IncompleteProvider, ExitingProvider, ForgetfulProvider])
+def test_plugin_that_fails_after_its_import_is_skipped(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], provider: type
+) -> None:
+    register_plugin(monkeypatch, "warrener.executors", "broken", f"{__name__}:{provider.__name__}")
+    assert _load_plugin_workers(Settings.read(), []) == []
+    assert "'broken' failed" in capsys.readouterr().err
