@@ -23,6 +23,10 @@ DAMAGES = (
     "base_urgency = '[1]'",
     "wait_type = 'unknown'",
     "wait_state = '{'",
+    "wait_state = printf('%.20000c', '[')",
+    """policy = '{"delay_s": 1e300}'""",
+    "scheduling_key = x'ff41'",
+    "scheduling_key = 'licence*0@job'",
     """policy = '{"lease_s": "long"}'""",
     "spec = '{'",
     "spec = '[1]'",
@@ -80,6 +84,28 @@ def test_corrupt_task_row_does_not_block_other_runs(damage: str, state: str) -> 
             harness.deliver(worker.report(harness.grant(worker, dispatch)))
         harness.advance(seconds=40)
         assert harness.get_run(good).state == RunState.SUCCEEDED
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "needs SET condition = 'unknown'",
+        "needs SET condition = 'case', cases = '{'",
+        "needs SET condition = 'case', cases = '5'",
+        "needs SET condition = 'case', cases = NULL",
+        "needs SET condition = 'case', cases = printf('%.20000c', '[')",
+        """tasks SET policy = '{"delay_s": 1e300}' WHERE name = 'b'""",
+    ],
+)
+def test_corrupt_dependency_or_delay_fails_only_its_task(
+    harness: SchedulerHarness, call_worker: FakeWorker, damage: str
+) -> None:
+    run = harness.submit({"a": call(), "b": call(needs=["a"]), "c": call()})
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE {damage}"))
+    finish_call(harness, call_worker, "a")
+    finish_call(harness, call_worker, "c")
+    assert harness.get_states(run) == {"a": "succeeded", "b": "failed", "c": "succeeded"}
+    assert "is corrupt" in harness.get_task(run, 1).message
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

@@ -58,13 +58,15 @@ def encode_scheduling_key(key: SchedulingKey) -> str:
 
 
 @lru_cache(maxsize=32_768)
-def decode_scheduling_key(text: str) -> SchedulingKey:
+def decode_scheduling_key(text: str | bytes) -> SchedulingKey:
     """Parse the text that the database stores for a task's scheduling key, which identifies its ready queue.
 
     A corrupt text gives a key that has only the task queue, limits and site, and that encodes to the same text again.
     The task is therefore still found in its ready queue, and the scheduler recomputes its key when it reaches the
     front.
     """
+    if isinstance(text, bytes):  # SQLite allows bytes in any column.
+        return SchedulingKey(TaskQueue(""), CORRUPT_LIMITS, corrupt_text=str(text))
     limits, _, rest = text.rpartition(LIMITS_SEPARATOR)
     queue_and_site, _, fields = rest.partition("?")
     task_queue, _, site = queue_and_site.partition("/")
@@ -93,7 +95,7 @@ def _decode_limits(text: str) -> tuple[LimitUse, ...]:
             uses.append(LimitUse(name, int(units or 1), keep or KEEP_FOR_ATTEMPT))
         except ValueError:
             return CORRUPT_LIMITS
-    return tuple(uses)
+    return tuple(uses) if all(use.units > 0 for use in uses) else CORRUPT_LIMITS
 
 
 def _encode_value(value: object) -> str:

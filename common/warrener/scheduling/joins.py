@@ -71,6 +71,8 @@ ON_STARTED, ON_FINISHED = EdgeCondition("started"), EdgeCondition("finished")
 
 `ON_STARTED` runs a cleanup task if its upstream task has started. `ON_FINISHED` only waits for the upstream task.
 """
+CORRUPT_CONDITION = EdgeCondition("(corrupt)")
+"""Replaces a stored condition that cannot be read. The downstream task fails when the upstream task finishes."""
 
 EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
     "succeeded": {
@@ -146,6 +148,8 @@ def evaluate_edge(
         chosen_case: The case that the upstream task chose, if it is a switch.
         has_started: Whether the upstream task ever started.
     """
+    if condition == CORRUPT_CONDITION:
+        return DependencyVerdict.BROKEN
     on, cases = condition or ON_SUCCEEDED
     if cases and state is TaskState.SUCCEEDED and chosen_case not in cases:
         return DependencyVerdict.VOID

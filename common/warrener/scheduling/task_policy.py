@@ -12,6 +12,7 @@ from typing import Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from warrener.core.field_types import Seconds
 from warrener.core.json_utils import dump_json
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.retries import PositiveDuration, RetryPolicy
@@ -100,12 +101,12 @@ class TaskPolicy(BaseModel):
     """The maximum run time of one attempt."""
     lease_s: float | None = None
     """The maximum time that an attempt may go without a heartbeat."""
-    start_timeout_s: float | None = None
+    start_timeout_s: Seconds | None = None
     """The start timeout, counted from `start_timeout_from`. The task expires if it has not started by then."""
     start_timeout_from: StartTimeoutBase = "ready"
     deadline_at: str | None = None
     """The time of day at which the result is due, followed by its time zone unless that is UTC."""
-    deadline_s: float | None = None
+    deadline_s: Seconds | None = None
     """When the result is due, counted from the start of the run. It affects only the order of ready tasks."""
     expected_duration_s: float | None = None
     """The expected run time. It affects only the order of ready tasks. If None, it is estimated from earlier runs."""
@@ -144,7 +145,7 @@ class TaskPolicy(BaseModel):
     """The task's group, if that group has no limit. It is used for counting and listing tasks."""
     groups: tuple[str, ...] = ()
     """The task's groups that have a concurrency limit. The group "" contains every task of the run."""
-    delay_s: float | None = None
+    delay_s: Seconds | None = None
     """How long the task waits after it could otherwise start."""
     abort_on: AbortOnSpec | None = None
     approve: ApprovalPolicy | None = None

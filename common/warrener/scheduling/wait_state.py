@@ -132,4 +132,7 @@ def parse_wait_state(text: str) -> TaskWaitState:
     Raises:
         ValueError: If the text is corrupt.
     """
-    return _ADAPTER.validate_python(json.loads(str(text)))
+    try:
+        return _ADAPTER.validate_python(json.loads(str(text)))
+    except RecursionError:
+        raise ValueError("the wait state is nested too deeply") from None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta
@@ -70,7 +69,7 @@ from warrener.db.tables import (
     usage,
 )
 from warrener.db.tables import shards as all_shards
-from warrener.scheduling.joins import EdgeCondition
+from warrener.scheduling.joins import CORRUPT_CONDITION, EDGE_VERDICTS, EdgeCondition
 from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
@@ -92,7 +91,7 @@ _SELECT_SMALL = select(*_SMALL_COLUMNS)
 """A query for tasks without their `message` and `output` columns, which can be large."""
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _STATES = {state.value: state for state in TaskState}
-_GROUPS_ADAPTER = TypeAdapter(list[str])
+_NAMES_ADAPTER = TypeAdapter(list[str])
 _DISPLAY_ORDER = (
     TaskState.FAILED,
     TaskState.EXPIRED,
@@ -189,7 +188,7 @@ class TaskQueries(BaseQueries):
         names = {row.n: row.name for row in self._connection.execute(_select_maps(run))}
         found: dict[str, list[TaskStateCount]] = {"": []}
         for parent, groups, *count in self._connection.execute(query):
-            named = (group for group in _parse_groups(groups) if not group.endswith(MAP_GROUP_SUFFIX))
+            named = (group for group in _parse_names(groups) if not group.endswith(MAP_GROUP_SUFFIX))
             for group in sorted({"", names.get(parent, ""), *named}):
                 found.setdefault(group, []).append(TaskStateCount(*count))
         return found
@@ -221,7 +220,7 @@ class TaskQueries(BaseQueries):
     def _build_in_groups_condition(self, scope: ColumnElement[bool], groups: Collection[str]) -> ColumnElement[bool]:
         """Return the condition that a task within `scope` has one of these groups."""
         combinations = self._connection.scalars(select(tasks.c.groups).where(scope).distinct())
-        matching = [entry for entry in combinations if any(group in groups for group in _parse_groups(entry))]
+        matching = [entry for entry in combinations if any(group in groups for group in _parse_names(entry))]
         return self._is_in(tasks.c.groups, matching)
 
     def get_change_cursor(self, run: RunId) -> TaskChangeCursor:
@@ -453,10 +452,10 @@ def _select_maps(run: RunId) -> Select[Any]:
     return select(tasks.c.n, tasks.c.name).where(tasks.c.run == run, tasks.c.n.in_(numbers))
 
 
-def _parse_groups(groups: str) -> Sequence[str]:
-    """Parse the `groups` column. A corrupt value names no groups."""
+def _parse_names(text: str) -> Sequence[str]:
+    """Parse a column that holds a JSON array of names, such as `groups`. A corrupt value has no names."""
     try:
-        return _GROUPS_ADAPTER.validate_json(groups)
+        return _NAMES_ADAPTER.validate_json(text)
     except ValueError:
         return ()
 
@@ -491,7 +490,11 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
 
 
 def _to_condition(on: str | None, cases: str | None) -> EdgeCondition | None:
-    return None if on is None else EdgeCondition(on, tuple(json.loads(cases)) if cases else ())
+    if on is None:
+        return None
+    condition = EdgeCondition(on, () if cases is None else tuple(_parse_names(cases)))
+    is_valid = on in EDGE_VERDICTS and (on == "case") == bool(condition.cases)
+    return condition if is_valid else CORRUPT_CONDITION
 
 
 def _to_task_row(row: Sequence[Any]) -> TaskRow:

@@ -13,6 +13,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import DeferredWaitType, SkipReason, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
+    CORRUPT_CONDITION,
     FAILURE_CONDITIONS,
     ON_EACH,
     ON_STARTED,
@@ -177,10 +178,13 @@ def is_idle(row: TaskRow) -> bool:
 
 def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | None, row: TaskRow) -> None:
     """Apply the result of one dependency to a task, and start, skip or fail the task if that decides its join."""
+    if condition == CORRUPT_CONDITION:
+        message = f"the database row of its dependency on {need.name} is corrupt"
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+        return
     if condition in (ON_EACH, ON_STARTED) and has_map_items(tick, need):
-        verdict = (
-            DependencyVerdict.SATISFIED
-        )  # The edge is satisfied once the map has items, whatever the map's result is.
+        # The edge is satisfied once the map has items, whatever the map's result is.
+        verdict = DependencyVerdict.SATISFIED
     else:
         has_started = condition != ON_STARTED or need.has_executed
         verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
