@@ -13,6 +13,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.limits import LimitUse
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.spec.task import TaskDefaultsSpec
 
@@ -94,7 +95,7 @@ def test_fields_of_calling_task_apply_to_child_tasks() -> None:
     rows = rows_of(driver)
     assert settings_of(rows["moved"]) == settings_of(rows["flat"])
     assert (rows["own"].limits, rows["own"].policy.requires) == (
-        "db:a*2,tape",
+        (LimitUse("db:a", 2), LimitUse("tape", 1)),
         ("cpus > 1", "gpu.count > 0"),
     )
 
